@@ -10,10 +10,18 @@ use std::sync::OnceLock;
 /// half of it; the rest is for topics, connections and the kernel.
 pub const COMFORTABLE_BYTES: u64 = 2 << 30;
 
-/// The memory of this process's control group, of one around it, or of the machine, whichever is least. Read once.
+static GIVEN: OnceLock<u64> = OnceLock::new();
+
+/// Gives the process less than its surroundings do. The first call counts, for what is sized after it.
+pub fn set_limit(bytes: u64) {
+    let _ = GIVEN.set(bytes);
+}
+
+/// What the process was given, or the memory of its control group, of one around it, or of the machine, whichever is least.
 pub fn limit() -> u64 {
     static LIMIT: OnceLock<u64> = OnceLock::new();
-    *LIMIT.get_or_init(|| limit_seen_from(Path::new("/")).unwrap_or(u64::MAX))
+    let seen = *LIMIT.get_or_init(|| limit_seen_from(Path::new("/")).unwrap_or(u64::MAX));
+    GIVEN.get().map_or(seen, |given| seen.min(*given))
 }
 
 /// `bytes`, or less in the proportion in which there is less memory than [`COMFORTABLE_BYTES`].

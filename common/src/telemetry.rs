@@ -19,6 +19,9 @@ use self::queue::Queue;
 use self::repeats::Repeats;
 use crate::clock::SystemClock;
 
+/// The target of the lines that tell who changed what. They are not held back as repetitions.
+pub const AUDIT: &str = "audit";
+
 /// How long the end of a process waits for its last lines to be taken.
 const LAST_LINES_PATIENCE: Duration = Duration::from_secs(1);
 

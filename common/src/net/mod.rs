@@ -1,7 +1,14 @@
-//! The network behind one trait: TCP now, QUIC beside it later; and TLS over any of its streams.
+//! The network behind one trait: TCP, or sockets within the process. TLS and QUIC give the same kind of stream.
 
+pub mod http;
+mod link;
+mod private;
+pub mod quic;
 pub mod tls;
 pub mod vectored;
+
+pub use link::{ADMISSION_TIME, Link};
+pub use private::PrivateNetwork;
 
 use crate::clock::{Clock, SystemClock};
 use crate::open_files::{self, Peers, Refusals};

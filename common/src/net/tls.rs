@@ -2,10 +2,13 @@
 //!
 //! Never falls back to plain text.
 
+mod certificate;
 mod client;
 mod files;
 
-pub use client::{TlsClient, TlsClientConfig, TlsIdentity};
+pub use certificate::Certificate;
+pub(super) use client::server_name;
+pub use client::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
 
 use std::io;
 use std::path::PathBuf;
@@ -17,8 +20,8 @@ use tokio_rustls::rustls::pki_types::pem;
 use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ServerConfig};
 
-use self::files::{FromFiles, PemFile};
-use super::Stream;
+use super::{Link, Stream};
+use crate::reloaded::{File, FromFiles};
 
 /// A server's TLS files. They are read for each handshake, so that replaced ones need no restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,32 +63,55 @@ pub enum TlsError {
     ClientCa(#[from] VerifierBuilderError),
 }
 
+/// What differs between the ports of a server.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Offer {
+    /// Clients without a certificate are taken although there are authorities for them: they prove themselves later.
+    pub optional_certificates: bool,
+    /// The protocol to agree on (ALPN).
+    pub protocol: Option<&'static [u8]>,
+}
+
 /// Upgrades connections. Shared by all connections of a server.
-pub struct TlsServer(FromFiles<TlsAcceptor>);
+pub struct TlsServer(FromFiles<Arc<ServerConfig>, TlsError>);
 
 impl TlsServer {
     /// Reads the files; an error tells what to correct. Blocks for as long as the file system does.
     pub fn load(config: TlsConfig) -> Result<Self, TlsError> {
+        Self::offering(config, Offer::default())
+    }
+
+    /// The same for a port that offers something else than the default.
+    pub fn offering(config: TlsConfig, offer: Offer) -> Result<Self, TlsError> {
         let TlsConfig { certificate, key, client_ca } = config;
-        Ok(Self(FromFiles::load([certificate, key].into_iter().chain(client_ca).collect(), acceptor)?))
+        let paths = [certificate, key].into_iter().chain(client_ca).collect();
+        Ok(Self(FromFiles::load(paths, move |files| settings(files, offer))?))
     }
 
     /// Does the handshake as the server, on a connection whose peer begins it now. No timeout of its own; dropping it
     /// closes the connection.
     pub async fn accept(self: &Arc<Self>, stream: Stream) -> io::Result<Stream> {
+        Ok(self.accept_link(stream).await?.0)
+    }
+
+    /// The same, with what the handshake has shown of the peer.
+    pub async fn accept_link(self: &Arc<Self>, stream: Stream) -> io::Result<(Stream, Link)> {
+        let Stream { reader, writer, peer } = stream;
+        let tls = TlsAcceptor::from(self.current().await?).accept(tokio::io::join(reader, writer)).await?;
+        let link = Link::encrypted(&peer, tls.get_ref().1.peer_certificates().unwrap_or_default());
+        let (reader, writer) = tokio::io::split(tls);
+        Ok((Stream { reader: Box::new(reader), writer: Box::new(writer), peer }, link))
+    }
+
+    pub(super) async fn current(self: &Arc<Self>) -> io::Result<Arc<ServerConfig>> {
         let this = self.clone();
         // A panic in there has been reported by the panic hook.
-        let acceptor =
-            tokio::task::spawn_blocking(move || this.0.current()).await.map_err(io::Error::other)?;
-        let Stream { reader, writer, peer } = stream;
-        let tls = acceptor.accept(tokio::io::join(reader, writer)).await?;
-        let (reader, writer) = tokio::io::split(tls);
-        Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), peer })
+        tokio::task::spawn_blocking(move || this.0.current()).await.map_err(io::Error::other)
     }
 }
 
-/// Of the server's certificate and key, and of the authorities of clients if they must prove themselves.
-fn acceptor(files: &[PemFile]) -> Result<TlsAcceptor, TlsError> {
+/// Of the server's certificate and key, and of the authorities of clients if there are any.
+fn settings(files: &[File], offer: Offer) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = Arc::new(ring::default_provider());
     let versions =
         ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
@@ -93,12 +119,16 @@ fn acceptor(files: &[PemFile]) -> Result<TlsAcceptor, TlsError> {
         None => versions.with_no_client_auth(),
         Some(client_ca) => {
             let authorities = Arc::new(client_ca.authorities()?);
-            let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider);
+            let mut verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider);
+            if offer.optional_certificates {
+                verifier = verifier.allow_unauthenticated();
+            }
             versions.with_client_cert_verifier(verifier.build()?)
         }
     };
-    let server = server.with_single_cert(files[0].certificates()?, files[1].private_key()?)?;
-    Ok(TlsAcceptor::from(Arc::new(server)))
+    let mut server = server.with_single_cert(files[0].certificates()?, files[1].private_key()?)?;
+    server.alpn_protocols.extend(offer.protocol.map(Vec::from));
+    Ok(Arc::new(server))
 }
 
 #[cfg(test)]

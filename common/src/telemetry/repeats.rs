@@ -1,7 +1,7 @@
 //! Limits repeated log lines: of one place in the code, some lines are written and the others counted. The
 //! count is logged once a minute. So a thousand topics without bookies do not fill a disk.
 //!
-//! Errors, debug and trace lines are never held back.
+//! Errors, audit, debug and trace lines are never held back.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -52,7 +52,7 @@ impl Repeats {
         let metadata = event.metadata();
         let (level, module) = (*metadata.level(), metadata.target());
         // The counts themselves come from one place too.
-        if !matches!(level, Level::INFO | Level::WARN) || module == module_path!() {
+        if !matches!(level, Level::INFO | Level::WARN) || [module_path!(), super::AUDIT].contains(&module) {
             return true;
         }
         let now = self.clock.now();

@@ -10,8 +10,8 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::TlsError;
-use super::files::{FromFiles, PemFile};
 use crate::net::Stream;
+use crate::reloaded::{File, FromFiles};
 
 /// A client's TLS files, read for each handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +20,33 @@ pub struct TlsClientConfig {
     pub ca: PathBuf,
     /// PEM files with the client's own certificate and its private key, for servers that ask for one.
     pub identity: Option<TlsIdentity>,
+}
+
+impl TlsClientConfig {
+    /// The same for the blocking HTTP client. Reads the files once.
+    pub fn for_https(&self) -> Result<ureq::tls::TlsConfig, TlsError> {
+        let certificates = |path| -> Result<Vec<_>, TlsError> {
+            let all = File::read(path)?.certificates()?;
+            Ok(all.iter().map(|der| ureq::tls::Certificate::from_der(der).to_owned()).collect())
+        };
+        // The HTTP client panics on a key that does not belong to its certificate.
+        TlsClient::load(self.clone())?;
+        let mut settings = ureq::tls::TlsConfig::builder()
+            .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
+            .root_certs(certificates(&self.ca)?.into());
+        if let Some(TlsIdentity { certificate, key: path }) = &self.identity {
+            let key = ureq::tls::PrivateKey::from_pem(&File::read(path)?.bytes)
+                .map_err(|error| TlsError::Read { path: path.clone(), source: error.into_io() })?;
+            let identity = ureq::tls::ClientCert::new_with_certs(&certificates(certificate)?, key);
+            settings = settings.client_cert(Some(identity));
+        }
+        Ok(settings.build())
+    }
+}
+
+/// The PEM file of the authorities that this machine trusts; `SSL_CERT_FILE` names another one.
+pub fn system_authorities() -> Option<PathBuf> {
+    openssl_probe::probe().cert_file
 }
 
 /// A certificate and its key.
@@ -32,13 +59,13 @@ pub struct TlsIdentity {
 }
 
 /// Upgrades connections to servers. Shared by all connections of a client.
-pub struct TlsClient(FromFiles<TlsConnector>);
+pub struct TlsClient(pub(in crate::net) FromFiles<Arc<ClientConfig>, TlsError>);
 
 impl TlsClient {
     /// Reads the files; an error tells what to correct. Blocks for as long as the file system does.
     pub fn load(config: TlsClientConfig) -> Result<Self, TlsError> {
         let identity = config.identity.into_iter().flat_map(|identity| [identity.certificate, identity.key]);
-        Ok(Self(FromFiles::load([config.ca].into_iter().chain(identity).collect(), connector)?))
+        Ok(Self(FromFiles::load([config.ca].into_iter().chain(identity).collect(), settings)?))
     }
 
     /// Does the handshake as the client. `address` is `host:port`, and the server's certificate must be for that host. No
@@ -46,7 +73,7 @@ impl TlsClient {
     pub async fn connect(&self, stream: Stream, address: &str) -> io::Result<Stream> {
         let name = server_name(address)?;
         // Some small files, and connections to servers are rare: not worth a thread.
-        let connector = self.0.current();
+        let connector = TlsConnector::from(self.0.current());
         let Stream { reader, writer, peer } = stream;
         let tls = connector.connect(name, tokio::io::join(reader, writer)).await?;
         let (reader, writer) = tokio::io::split(tls);
@@ -55,7 +82,7 @@ impl TlsClient {
 }
 
 /// Of the authorities of servers, and of the client's certificate and key if it has them.
-fn connector(files: &[PemFile]) -> Result<TlsConnector, TlsError> {
+fn settings(files: &[File]) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(files[0].authorities()?);
@@ -65,11 +92,11 @@ fn connector(files: &[PemFile]) -> Result<TlsConnector, TlsError> {
         }
         _ => builder.with_no_client_auth(),
     };
-    Ok(TlsConnector::from(Arc::new(client)))
+    Ok(Arc::new(client))
 }
 
 /// The host of `host:port`, as certificates name it; an IPv6 address stands in brackets.
-fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+pub(in crate::net) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|error| {

@@ -1,27 +1,19 @@
-//! TLS settings made of PEM files, and made anew when the files change.
-
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+//! Certificates and keys in PEM files.
 
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::TlsError;
+use crate::reloaded::{File, Unreadable};
 
-/// A PEM file as it was read.
-#[derive(PartialEq, Eq)]
-pub(super) struct PemFile {
-    path: PathBuf,
-    pub(super) bytes: Vec<u8>,
+impl From<Unreadable> for TlsError {
+    fn from(Unreadable { path, source }: Unreadable) -> Self {
+        TlsError::Read { path, source }
+    }
 }
 
-impl PemFile {
-    fn read(path: &Path) -> Result<Self, TlsError> {
-        let bytes = std::fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
-        Ok(Self { path: path.to_owned(), bytes })
-    }
-
+impl File {
     fn wrong(&self, what: &'static str) -> impl Fn(pem::Error) -> TlsError {
         let path = self.path.clone();
         move |source| TlsError::Pem { path: path.clone(), what, source }
@@ -47,46 +39,4 @@ impl PemFile {
         }
         Ok(roots)
     }
-}
-
-/// A value made of files. Replaced files count from the next look on. Files that cannot be used leave the last value in
-/// force: they may be replaced one after the other.
-pub(super) struct FromFiles<T> {
-    paths: Vec<PathBuf>,
-    make: fn(&[PemFile]) -> Result<T, TlsError>,
-    /// With the files that it was made of.
-    pub(super) made: Mutex<(Vec<PemFile>, T)>,
-}
-
-impl<T: Clone> FromFiles<T> {
-    /// `make` gets the files in the order of `paths`.
-    pub(super) fn load(
-        paths: Vec<PathBuf>,
-        make: fn(&[PemFile]) -> Result<T, TlsError>,
-    ) -> Result<Self, TlsError> {
-        let files = read_all(&paths)?;
-        let made = make(&files)?;
-        Ok(Self { paths, make, made: Mutex::new((files, made)) })
-    }
-
-    /// Reads the files and gives the value for them. Blocks for as long as the file system does.
-    pub(super) fn current(&self) -> T {
-        let files = read_all(&self.paths);
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        match files.and_then(
-            |files| if files == made.0 { Ok(None) } else { Ok(Some(((self.make)(&files)?, files))) },
-        ) {
-            Ok(None) => {}
-            Ok(Some((value, files))) => {
-                tracing::info!(certificate = %self.paths[0].display(), "using the new TLS certificate");
-                *made = (files, value);
-            }
-            Err(error) => tracing::warn!(%error, "keeping the TLS certificate used so far"),
-        }
-        made.1.clone()
-    }
-}
-
-fn read_all(paths: &[PathBuf]) -> Result<Vec<PemFile>, TlsError> {
-    paths.iter().map(|path| PemFile::read(path)).collect()
 }

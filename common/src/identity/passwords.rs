@@ -1,0 +1,98 @@
+//! Users and the hashes of their passwords, in a file of `htpasswd`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use ring::hmac;
+use subtle::ConstantTimeEq;
+
+use super::{ConfigError, Identity, Rejected, apr1};
+use crate::reloaded::{File, FromFiles};
+
+/// The same for both, so that users cannot be guessed.
+const WRONG: Rejected = Rejected::Invalid("unknown user or wrong password");
+/// Hashing takes longer with every byte.
+const LOGIN_BYTES_MAX: usize = 1024;
+
+type Users = BTreeMap<String, User>;
+
+pub(super) struct Passwords(FromFiles<Arc<Users>, ConfigError>);
+
+struct User {
+    hash: String,
+    /// A quick hash of the password once it was right: HTTP sends it with every request.
+    verified: OnceLock<hmac::Tag>,
+}
+
+/// A login, and the users of its moment.
+pub(super) struct Attempt {
+    users: Arc<Users>,
+    name: String,
+    password: Vec<u8>,
+}
+
+impl Passwords {
+    pub(super) fn load(path: PathBuf) -> Result<Self, ConfigError> {
+        FromFiles::load(vec![path], |files| parse(&files[0]).map(Arc::new)).map(Self)
+    }
+
+    /// Of `user:password`. Blocks for as long as the file system does.
+    pub(super) fn attempt(&self, login: &[u8]) -> Result<Attempt, Rejected> {
+        let colon = login.iter().position(|byte| *byte == b':').filter(|_| login.len() <= LOGIN_BYTES_MAX);
+        let (name, password) = login.split_at(colon.ok_or(WRONG)?);
+        let name = String::from_utf8(name.to_vec()).map_err(|_| WRONG)?;
+        Ok(Attempt { users: self.0.current(), name, password: password[1..].to_vec() })
+    }
+}
+
+impl Attempt {
+    /// Quick. `None` says nothing about the password.
+    pub(super) fn remembered(&self) -> Option<Identity> {
+        let user = self.users.get(&self.name)?;
+        hmac::verify(&user.key(), &self.password, user.verified.get()?.as_ref()).ok()?;
+        Some(Identity { role: self.name.clone(), expires_ms: None })
+    }
+
+    /// Slow, also for a user who does not exist.
+    pub(super) fn verify(self) -> Result<Identity, Rejected> {
+        // Many connections of one user come at once.
+        if let Some(identity) = self.remembered() {
+            return Ok(identity);
+        }
+        let user = self.users.get(&self.name);
+        let is_right = user.or(self.users.values().next()).is_some_and(|user| user.has(&self.password));
+        let user = user.filter(|_| is_right).ok_or(WRONG)?;
+        user.verified.get_or_init(|| hmac::sign(&user.key(), &self.password));
+        Ok(Identity { role: self.name, expires_ms: None })
+    }
+}
+
+impl User {
+    fn key(&self) -> hmac::Key {
+        hmac::Key::new(hmac::HMAC_SHA256, self.hash.as_bytes())
+    }
+
+    fn has(&self, password: &[u8]) -> bool {
+        match self.hash.strip_prefix(apr1::PREFIX).and_then(|rest| rest.split_once('$')) {
+            Some((salt, hash)) => apr1::hash(password, salt.as_bytes()).ct_eq(hash.as_bytes()).into(),
+            None => bcrypt::verify(password, &self.hash).unwrap_or(false),
+        }
+    }
+}
+
+fn parse(file: &File) -> Result<Users, ConfigError> {
+    let is_known = |hash: &str| hash.starts_with(apr1::PREFIX) || hash.parse::<bcrypt::HashParts>().is_ok();
+    let user = |(line, number): (&str, usize)| match line.split_once(':') {
+        Some((name, hash)) if is_known(hash) => {
+            Ok((name.to_owned(), User { hash: hash.to_owned(), verified: OnceLock::new() }))
+        }
+        _ => {
+            let reason =
+                format!("line {number} is not USER:HASH with bcrypt or MD5; write it with `htpasswd -B`");
+            Err(ConfigError::new(&file.path, reason))
+        }
+    };
+    let lines = file.text()?.lines().map(str::trim).zip(1..);
+    lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(user).collect()
+}

@@ -1,0 +1,171 @@
+//! JSON Web Tokens (RFC 7519): which are taken, and whose they are.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{Algorithm, Validation};
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use serde_json::{Map, Value, json};
+
+use super::key_set::{self, Published};
+use super::keys::{self, Key};
+use super::{ConfigError, Identity, Rejected, TokenConfig, signatures};
+use crate::clock::SharedClock;
+use crate::reloaded::{File, FromFiles};
+
+/// Enough for tokens that list hundreds of groups.
+const TOKEN_BYTES_MAX: usize = 16 << 10;
+/// A new token is taken from an issuer whose clock is so far ahead. Expiry has no such leeway.
+const AHEAD_MS: u64 = 5_000;
+
+const MALFORMED: Rejected = Rejected::Invalid("the token is no well-formed, signed JSON Web Token");
+const UNKNOWN_KEY: Rejected = Rejected::Invalid("the token is not signed with a key that is known here");
+const NO_KEY_SET: Rejected = Rejected::Unavailable("the key set cannot be fetched");
+
+/// Header and claims of a token as it states them. Nothing is verified.
+pub fn inspect(token: &str) -> Option<Value> {
+    let token = jsonwebtoken::dangerous::insecure_decode::<Value>(token).ok()?;
+    Some(json!({ "header": token.header, "claims": token.claims }))
+}
+
+pub(super) struct Tokens {
+    config: TokenConfig,
+    files: Vec<FromFiles<Arc<[Key]>, ConfigError>>,
+    published: Option<Arc<Published>>,
+    clock: SharedClock,
+}
+
+impl Tokens {
+    pub(super) fn load(config: TokenConfig, clock: SharedClock) -> Result<Self, ConfigError> {
+        signatures::install();
+        let mut files = Vec::new();
+        let mut follow = |path: &PathBuf, parse: fn(&File) -> Result<Vec<Key>, ConfigError>| {
+            FromFiles::load(vec![path.clone()], move |read| parse(&read[0]).map(Arc::from))
+                .map(|file| files.push(file))
+        };
+        for path in &config.secrets {
+            follow(path, |file| Ok(vec![keys::secret(file)?]))?;
+        }
+        for path in &config.public_keys {
+            follow(path, |file| Ok(vec![keys::public(file)?]))?;
+        }
+        let mut published = None;
+        match &config.key_set {
+            Some(url) if url.contains("://") => {
+                published = Some(Arc::new(Published::new(url, clock.clone())?))
+            }
+            Some(path) => follow(&path.into(), |file| {
+                key_set::parse(file.text()?).map_err(|reason| ConfigError::new(&file.path, reason))
+            })?,
+            None => {}
+        }
+        Ok(Self { config, files, published, clock })
+    }
+
+    /// Blocks for as long as the file system does.
+    pub(super) fn verify(&self, token: &str) -> Result<Identity, Rejected> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(Rejected::Invalid("the token is longer than 16 KiB"));
+        }
+        let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
+        if !self.config.algorithms.contains(&header.alg) {
+            return Err(Rejected::Invalid("the token's algorithm is not taken here"));
+        }
+        let published = self.published.as_deref().map(Published::known);
+        let mut sets: Vec<_> = self.files.iter().map(FromFiles::current).collect();
+        sets.extend(published.as_ref().map(|known| known.keys.clone()));
+        let fits = |key: &&Key| {
+            let is_another = key.id.is_some() && header.kid.is_some() && key.id != header.kid;
+            key.key.family() == header.alg.family() && !is_another
+        };
+        let validation = self.validation(header.alg);
+        for key in sets.iter().flat_map(|set| set.iter()).filter(fits) {
+            return match jsonwebtoken::decode(token, &key.key, &validation).map_err(|error| error.into_kind())
+            {
+                Ok(token) => self.identity(token.claims),
+                Err(ErrorKind::InvalidSignature) => continue,
+                Err(ErrorKind::InvalidAudience) => {
+                    Err(Rejected::Invalid("the token is for another audience"))
+                }
+                Err(ErrorKind::InvalidIssuer) => Err(Rejected::Invalid("the token is of another issuer")),
+                Err(ErrorKind::MissingRequiredClaim(_)) => {
+                    Err(Rejected::Invalid("the token lacks its audience or its issuer"))
+                }
+                Err(_) => Err(MALFORMED),
+            };
+        }
+        Err(if published.is_some_and(|known| !known.is_current) { NO_KEY_SET } else { UNKNOWN_KEY })
+    }
+
+    /// Follows the published keys. True: they may have changed the outcome.
+    pub(super) async fn refresh_after(&self, outcome: &Result<Identity, Rejected>) -> bool {
+        let Some(published) = &self.published else { return false };
+        let lacks_key = [Err(UNKNOWN_KEY), Err(NO_KEY_SET)].contains(outcome);
+        match lacks_key {
+            true => published.refresh().await,
+            false => published.keep_fresh(),
+        }
+        lacks_key
+    }
+
+    fn validation(&self, algorithm: Algorithm) -> Validation {
+        let mut validation = Validation::new(algorithm);
+        // Times are compared with our own clock, and Pulsar's tokens need not expire.
+        validation.validate_exp = false;
+        validation.required_spec_claims.clear();
+        validation.validate_aud = self.config.audience.is_some();
+        if let Some(audience) = &self.config.audience {
+            validation.set_audience(&[audience]);
+            validation.required_spec_claims.insert("aud".into());
+        }
+        if let Some(issuer) = &self.config.issuer {
+            validation.set_issuer(&[issuer]);
+            validation.required_spec_claims.insert("iss".into());
+        }
+        validation
+    }
+
+    fn identity(&self, Claims(claims): Claims) -> Result<Identity, Rejected> {
+        let ms = |seconds: &Value| seconds.as_f64().map(|seconds| (seconds * 1e3) as u64).ok_or(MALFORMED);
+        let (now_ms, expires_ms) = (self.clock.unix_ms(), claims.get("exp").map(ms).transpose()?);
+        if expires_ms.is_some_and(|end| end <= now_ms) {
+            return Err(Rejected::Invalid("the token has expired"));
+        }
+        if claims.get("nbf").map(ms).transpose()?.is_some_and(|begin| begin > now_ms + AHEAD_MS) {
+            return Err(Rejected::Invalid("the token is not valid yet"));
+        }
+        let role = claims.get(&self.config.role_claim).and_then(|role| role.get(0).unwrap_or(role).as_str());
+        Ok(Identity {
+            role: role.ok_or(Rejected::Invalid("the token names no role"))?.to_owned(),
+            expires_ms,
+        })
+    }
+}
+
+/// Each name once: of two, the issuer may have checked the other one.
+struct Claims(Map<String, Value>);
+
+impl<'de> Deserialize<'de> for Claims {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Claims(Map::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Claims {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object of claims")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut claims: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = claims.next_entry()? {
+            if self.0.insert(name, value).is_some() {
+                return Err(A::Error::custom("a claim stands twice"));
+            }
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,66 @@
+//! A network within one process: pairs of sockets without a name, which no other process can dial.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+
+use futures::future::BoxFuture;
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+
+use super::{BACKLOG, BindError, Listener, Network, Stream};
+
+/// Numbers its ports itself, from 1 on. Hosts do not count.
+#[derive(Default)]
+pub struct PrivateNetwork(Mutex<Vec<mpsc::Sender<Stream>>>);
+
+struct Port {
+    address: SocketAddr,
+    dialled: tokio::sync::Mutex<mpsc::Receiver<Stream>>,
+}
+
+impl PrivateNetwork {
+    fn port(&self, address: &str) -> Option<mpsc::Sender<Stream>> {
+        let number: usize = address.rsplit_once(':')?.1.parse().ok()?;
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(number.checked_sub(1)?).cloned()
+    }
+}
+
+impl Network for PrivateNetwork {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let port = self.port(address).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (near, far) = UnixStream::pair()?;
+            port.send(stream(far)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            Ok(stream(near))
+        })
+    }
+
+    fn bind(&self, mut address: SocketAddr) -> BoxFuture<'_, Result<Box<dyn Listener>, BindError>> {
+        Box::pin(async move {
+            let mut ports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let number = u16::try_from(ports.len() + 1);
+            address.set_port(
+                number.map_err(|_| BindError { address, source: io::ErrorKind::AddrInUse.into() })?,
+            );
+            let (port, dialled) = mpsc::channel(BACKLOG as usize);
+            ports.push(port);
+            Ok(Box::new(Port { address, dialled: dialled.into() }) as Box<dyn Listener>)
+        })
+    }
+}
+
+impl Listener for Port {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async { Ok(self.dialled.lock().await.recv().await.ok_or(io::ErrorKind::NetworkDown)?) })
+    }
+
+    fn local_addr(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+fn stream(socket: UnixStream) -> Stream {
+    let (reader, writer) = socket.into_split();
+    Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "this process".into() }
+}
