@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use magnetar_common::Environment;
 use magnetar_common::bookies::ServiceInfo;
 use magnetar_common::clock::SharedClock;
+use magnetar_common::identity::{Authenticator, ConfigError};
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsError, TlsServer};
 use magnetar_common::net::{BindError, Listener};
@@ -20,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::config::Config;
-use crate::control::{About, Control, GrpcPort, HttpPort, Phase, Port, Switch};
+use crate::control::{About, Control, GrpcPort, Guard, HttpPort, Phase, Port, Switch};
 use crate::cookie;
 use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
@@ -54,6 +55,9 @@ pub enum StartError {
     Open(#[from] OpenError),
     #[error("{0}")]
     Tls(#[from] TlsError),
+    /// The files of keys or passwords cannot be used.
+    #[error(transparent)]
+    Auth(#[from] ConfigError),
     #[error("{0}")]
     Bind(#[from] BindError),
     #[error("cannot reach the metadata store: {0}")]
@@ -124,7 +128,11 @@ impl Bookie {
         welcome: Welcome,
     ) -> Result<Bookie, StartError> {
         config.check().map_err(StartError::Config)?;
-        let tls = tls(&config)?;
+        let authenticator = config.auth.clone().map(|auth| Authenticator::load(auth, env.clock.clone()));
+        let authenticator = authenticator.transpose()?.map(Arc::new);
+        let tls = tls(&config, authenticator.clone())?;
+        let http_guard = Guard::new(&config, authenticator.clone(), None)?;
+        let grpc_guard = Guard::new(&config, authenticator, Some(b"h2"))?;
         let dirs = data_dirs(&config.journal_dir, &config.ledger_dirs);
         let storage: Arc<dyn Storage> = Arc::new(SparingStorage::new(env.storage.clone()));
         // Bound first, because the address may become the id. Connections are accepted only once everything works.
@@ -179,8 +187,8 @@ impl Bookie {
             journal_dir: config.journal_dir.clone(),
         };
         let control = Control::new(engine.clone(), env.clock.clone(), about, switch);
-        let http = http.map(|http| HttpPort::start(control.clone(), http));
-        let grpc = grpc.map(|grpc| GrpcPort::start(control.clone(), grpc));
+        let http = http.map(|http| HttpPort::start(control.clone(), http, http_guard));
+        let grpc = grpc.map(|grpc| GrpcPort::start(control.clone(), grpc, grpc_guard));
         let (http_addr, grpc_addr) =
             (http.as_ref().map(Port::local_addr), grpc.as_ref().map(Port::local_addr));
         let ports = http.into_iter().chain(grpc).collect();
@@ -295,10 +303,10 @@ impl Drop for Bookie {
     }
 }
 
-fn tls(config: &Config) -> Result<Option<server::Tls>, TlsError> {
+fn tls(config: &Config, authenticator: Option<Arc<Authenticator>>) -> Result<Option<server::Tls>, TlsError> {
     let Some(files) = &config.tls else { return Ok(None) };
     let server = Arc::new(TlsServer::load(files.clone())?);
-    Ok(Some(server::Tls { server, required: config.tls_required }))
+    Ok(Some(server::Tls { server, required: config.tls_required || authenticator.is_some(), authenticator }))
 }
 
 /// Starts garbage collection, compaction and scrubbing.

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use magnetar_common::identity::AuthConfig;
 use magnetar_common::memory::fitting;
 use magnetar_common::net::tls::TlsConfig;
 use magnetar_proto::bookkeeper::BookieId;
@@ -60,6 +61,9 @@ pub struct Config {
     pub tls: Option<TlsConfig>,
     /// Take requests over TLS only: a connection that begins without is closed. Default false; needs `tls`.
     pub tls_required: bool,
+    /// Serve only superusers: on the main port those with a client certificate, on the control ports by any method. Default `None`:
+    /// all are served. Needs `tls` with authorities of clients.
+    pub auth: Option<AuthConfig>,
     /// Free space of a disk below which the bookie goes read-only. The rest is for the flush of accepted entries, for
     /// compaction and for checkpoints. The bookie is writable again with a quarter more. Default 512 MiB; never more
     /// than a tenth of the disk.
@@ -82,10 +86,10 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// How long the registration outlives a bookie that vanished. Default 30 s.
     pub lease_ttl: Duration,
-    /// Where to serve `/metrics` and the state over HTTP, without authentication; port 0 takes any free one. Default
+    /// Where to serve `/metrics` and the state over HTTP; port 0 takes any free one. Default
     /// `None`: not at all.
     pub http: Option<SocketAddr>,
-    /// Where to serve the gRPC control service, without authentication; port 0 takes any free one. Default `None`: not
+    /// Where to serve the gRPC control service; port 0 takes any free one. Default `None`: not
     /// at all.
     pub grpc: Option<SocketAddr>,
 }
@@ -111,6 +115,7 @@ impl Config {
             connections_max: 10_000,
             tls: None,
             tls_required: false,
+            auth: None,
             free_bytes_min: 512 << 20,
             space_interval: Duration::from_millis(500),
             gc_interval: Duration::from_secs(15 * 60),
@@ -143,6 +148,13 @@ impl Config {
         }
         if self.connections_max == 0 {
             return Err("connections_max must be at least 1".into());
+        }
+        let verifies_clients = self.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
+        if self.auth.as_ref().is_some_and(|auth| !(auth.certificates && verifies_clients)) {
+            return Err(
+                "brokers prove themselves to a bookie with certificates: authentication needs --auth-tls"
+                    .into(),
+            );
         }
         if self.tls_required && self.tls.is_none() {
             return Err("tls_required needs a TLS certificate and key".into());

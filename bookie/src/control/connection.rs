@@ -9,9 +9,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use magnetar_common::clock::SharedClock;
-use magnetar_common::net::{Listener, ReadHalf, Stream, WriteHalf};
+use magnetar_common::net::{ADMISSION_TIME, Link, Listener, ReadHalf, Stream, WriteHalf};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::JoinSet;
+
+use super::Guard;
 
 /// Connections of one port at once: enough for scrapers, probes and a few operators. More wait to be accepted.
 const CONNECTIONS_MAX: usize = 128;
@@ -27,22 +30,40 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Acceptor {
     listener: Box<dyn Listener>,
     clock: SharedClock,
+    guard: Arc<Guard>,
     places: Arc<Semaphore>,
+    opening: JoinSet<Option<Connection>>,
     cut: watch::Receiver<bool>,
 }
 
 impl Acceptor {
     /// All connections end as soon as `cut` holds true.
-    pub(super) fn new(listener: Box<dyn Listener>, clock: SharedClock, cut: watch::Receiver<bool>) -> Self {
-        Acceptor { listener, clock, places: Arc::new(Semaphore::new(CONNECTIONS_MAX)), cut }
+    pub(super) fn new(
+        listener: Box<dyn Listener>,
+        clock: SharedClock,
+        guard: Arc<Guard>,
+        cut: watch::Receiver<bool>,
+    ) -> Self {
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Acceptor { listener, clock, guard, places, opening: JoinSet::new(), cut }
     }
 
-    /// The next connection. Cancel-safe.
+    /// The next connection whose handshake is done. Cancel-safe.
     pub(super) async fn next(&mut self) -> Connection {
-        let place = self.places.clone().acquire_owned().await.expect("nobody closes the places");
         loop {
-            match self.listener.accept().await {
-                Ok(stream) => return Connection::new(stream, self.clock.clone(), self.cut.clone(), place),
+            let accepted = async {
+                let place = self.places.clone().acquire_owned().await.expect("the places are never closed");
+                self.listener.accept().await.map(|stream| (stream, place))
+            };
+            let accepted = tokio::select! {
+                accepted = accepted => accepted,
+                Some(opened) = self.opening.join_next() => match opened {
+                    Ok(Some(connection)) => return connection,
+                    _ => continue,
+                },
+            };
+            match accepted {
+                Ok((stream, place)) => self.open(stream, place),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a control connection");
                     self.clock.sleep(ACCEPT_PAUSE).await;
@@ -50,23 +71,36 @@ impl Acceptor {
             }
         }
     }
-}
 
-impl axum::serve::Listener for Acceptor {
-    type Io = Connection;
-    type Addr = ();
-
-    async fn accept(&mut self) -> (Connection, ()) {
-        (self.next().await, ())
-    }
-
-    fn local_addr(&self) -> io::Result<()> {
-        Ok(())
+    fn open(&mut self, stream: Stream, place: OwnedSemaphorePermit) {
+        let (guard, clock, mut cut) = (self.guard.clone(), self.clock.clone(), self.cut.clone());
+        self.opening.spawn(async move {
+            let mut deadline = clock.sleep(ADMISSION_TIME);
+            let opened = tokio::select! {
+                biased;
+                opened = guard.open(stream) => opened,
+                () = &mut deadline => return None,
+            };
+            let (stream, link) =
+                opened.inspect_err(|error| tracing::debug!(%error, "open a control connection")).ok()?;
+            let watched = link.clone();
+            let cut = async move {
+                tokio::select! {
+                    // Without its port a connection is cut too.
+                    _ = cut.wait_for(|cut| *cut) => {}
+                    () = watched.overdue(deadline) => {}
+                }
+            };
+            let Stream { reader, writer, .. } = stream;
+            let (idle, cut) = (clock.sleep(IDLE_MAX).fuse(), cut.boxed().fuse());
+            Some(Connection { link, reader, writer, clock, idle, answered: true, cut, _place: place })
+        });
     }
 }
 
 /// One connection. Reads and writes fail once it was idle for too long or is cut.
 pub(super) struct Connection {
+    pub(super) link: Link,
     reader: ReadHalf,
     writer: WriteHalf,
     clock: SharedClock,
@@ -79,28 +113,6 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(
-        stream: Stream,
-        clock: SharedClock,
-        mut cut: watch::Receiver<bool>,
-        place: OwnedSemaphorePermit,
-    ) -> Self {
-        let idle = clock.sleep(IDLE_MAX).fuse();
-        let cut = async move {
-            // Without its port a connection is cut too.
-            let _ = cut.wait_for(|cut| *cut).await;
-        };
-        Connection {
-            reader: stream.reader,
-            writer: stream.writer,
-            clock,
-            idle,
-            answered: true,
-            cut: cut.boxed().fuse(),
-            _place: place,
-        }
-    }
-
     fn check_idle(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         check(&mut self.idle, io::ErrorKind::TimedOut, context)
     }

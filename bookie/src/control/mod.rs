@@ -4,6 +4,7 @@
 
 mod connection;
 mod grpc;
+mod guard;
 mod http;
 mod port;
 mod switch;
@@ -17,6 +18,7 @@ use magnetar_proto::bookkeeper::BookieId;
 use tokio::sync::watch;
 
 pub(crate) use self::grpc::GrpcPort;
+pub(crate) use self::guard::Guard;
 pub(crate) use self::http::HttpPort;
 pub(crate) use self::port::Port;
 pub(crate) use self::switch::Switch;

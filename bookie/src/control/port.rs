@@ -1,6 +1,7 @@
 //! Starts and closes a control port.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,6 +10,7 @@ use magnetar_common::net::Listener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::Guard;
 use super::connection::Acceptor;
 
 /// How long requests under way have to end when the port is closed.
@@ -30,6 +32,7 @@ impl Port {
     pub(super) fn start<F>(
         listener: Box<dyn Listener>,
         clock: SharedClock,
+        guard: Arc<Guard>,
         serve: impl FnOnce(Acceptor, BoxFuture<'static, ()>) -> F,
     ) -> Port
     where
@@ -38,7 +41,7 @@ impl Port {
         let (stop, mut stopped) = watch::channel(false);
         let (cut, cutting) = watch::channel(false);
         let local_addr = listener.local_addr();
-        let acceptor = Acceptor::new(listener, clock.clone(), cutting);
+        let acceptor = Acceptor::new(listener, clock.clone(), guard, cutting);
         let stopped = async move {
             // Without its port the task stops too.
             let _ = stopped.wait_for(|stopped| *stopped).await;

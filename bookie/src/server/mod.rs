@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
+use magnetar_common::identity::Authenticator;
 use magnetar_common::net::Listener;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::open_files::Refusals;
@@ -53,6 +54,8 @@ pub(crate) struct Tls {
     pub(crate) server: Arc<TlsServer>,
     /// Requests are taken over TLS only.
     pub(crate) required: bool,
+    /// Set: only superusers are served.
+    pub(crate) authenticator: Option<Arc<Authenticator>>,
 }
 
 /// What all connections share.

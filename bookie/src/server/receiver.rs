@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magnetar_common::budget::Ticket;
+use magnetar_common::identity::Rejected;
 use magnetar_common::net::ReadHalf;
 use tokio::io::AsyncReadExt;
 
@@ -29,6 +30,12 @@ pub(super) enum Broken {
     BytesBeforeTls,
     #[error("this bookie is configured to take requests over TLS only")]
     TlsRequired,
+    #[error("the peer did not authenticate in time")]
+    Overdue,
+    #[error("{0}")]
+    Rejected(#[from] Rejected),
+    #[error("role {0:?} is no superuser; name brokers, bookies and operators in --superusers")]
+    Forbidden(String),
     #[error("{0}")]
     Io(#[from] io::Error),
 }

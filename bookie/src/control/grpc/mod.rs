@@ -1,5 +1,5 @@
 //! The gRPC port: the control service of `bookie_control.proto`, the standard health service, and reflection, so that
-//! grpcurl needs no schema. There is no authentication: it belongs into a management network.
+//! grpcurl needs no schema.
 
 mod answer;
 mod drain;
@@ -11,14 +11,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::middleware::from_fn_with_state;
 use futures::stream;
-use magnetar_common::net::Listener;
+use magnetar_common::net::{Link, Listener};
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
 use self::service::Service;
 use super::connection::Connection;
-use super::{Control, Port};
+use super::{Control, Guard, Port, guard};
 use crate::control_api::bookie_control_server::BookieControlServer;
 
 /// The schema for reflection; written by the build script.
@@ -27,6 +29,8 @@ const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("bookie_control")
 /// No request is larger: ids, switches and page tokens.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
+/// Unread bytes of a connection: the least that HTTP/2 has.
+const WINDOW_BYTES: u32 = 65_535;
 /// Requests under way on one connection.
 const REQUESTS_MAX: u32 = 64;
 
@@ -37,9 +41,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 impl Connected for Connection {
-    type ConnectInfo = ();
+    type ConnectInfo = Link;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> Link {
+        self.link.clone()
+    }
 }
 
 /// Starts the gRPC port.
@@ -47,26 +53,29 @@ pub(crate) struct GrpcPort;
 
 impl GrpcPort {
     /// Serves `listener` until it is closed.
-    pub(crate) fn start(control: Arc<Control>, listener: Box<dyn Listener>) -> Port {
+    pub(crate) fn start(control: Arc<Control>, listener: Box<dyn Listener>, guard: Arc<Guard>) -> Port {
         let clock = control.clock.clone();
-        Port::start(listener, clock, |acceptor, stopped| async move {
+        Port::start(listener, clock, guard.clone(), |acceptor, stopped| async move {
             let (health, following) = health::service(control.clone()).await;
+            let check = from_fn_with_state((guard, control.clone()), guard::check);
             let api =
                 BookieControlServer::new(Service { control }).max_decoding_message_size(REQUEST_BYTES_MAX);
             let incoming = stream::unfold(acceptor, |mut acceptor| async {
                 Some((Ok::<_, io::Error>(acceptor.next().await), acceptor))
             });
-            let server = Server::builder()
+            let mut server = Server::builder()
+                .initial_connection_window_size(WINDOW_BYTES)
                 .timeout(ANSWER_MAX)
                 .concurrency_limit_per_connection(REQUESTS_MAX as usize)
                 .max_concurrent_streams(REQUESTS_MAX)
-                .http2_keepalive_interval(Some(KEEPALIVE))
-                .add_service(api)
+                .http2_keepalive_interval(Some(KEEPALIVE));
+            let routes = Routes::new(api)
                 .add_service(health)
                 .add_service(reflection().build_v1().expect("the descriptors were generated with the code"))
                 .add_service(
                     reflection().build_v1alpha().expect("the descriptors were generated with the code"),
                 );
+            let server = server.add_routes(routes.into_axum_router().layer(check).into());
             let served = server.serve_with_incoming_shutdown(incoming, stopped);
             tokio::select! {
                 served = served => if let Err(error) = served {

@@ -1,5 +1,5 @@
 //! The HTTP port: `/metrics` for Prometheus, and the paths of BookKeeper's admin API that probes and tools call on a
-//! single bookie, with upstream's JSON. There is no authentication: it belongs into a management network.
+//! single bookie, with upstream's JSON.
 
 mod bookie;
 mod metrics;
@@ -7,15 +7,17 @@ mod metrics;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Router, serve};
-use magnetar_common::net::Listener;
+use futures::FutureExt;
+use magnetar_common::net::{Listener, http};
+use tokio::task::JoinSet;
 
-use super::{Control, Port};
+use super::{Control, Guard, Port, guard};
 
 /// The longest body: each sets a single switch.
 const BODY_BYTES_MAX: usize = 4 << 10;
@@ -30,13 +32,23 @@ pub(crate) struct HttpPort;
 
 impl HttpPort {
     /// Serves `listener` until it is closed.
-    pub(crate) fn start(control: Arc<Control>, listener: Box<dyn Listener>) -> Port {
+    pub(crate) fn start(control: Arc<Control>, listener: Box<dyn Listener>, guard: Arc<Guard>) -> Port {
         let clock = control.clock.clone();
-        Port::start(listener, clock, |acceptor, stopped| async move {
-            let served = serve(acceptor, router(control)).with_graceful_shutdown(stopped).await;
-            if let Err(error) = served {
-                tracing::error!(%error, "the HTTP port is not served any more");
+        Port::start(listener, clock, guard.clone(), |mut acceptor, stopped| async move {
+            let router = router(control.clone()).layer(from_fn_with_state((guard, control), guard::check));
+            let (stopped, mut connections) = (stopped.shared(), JoinSet::new());
+            loop {
+                tokio::select! {
+                    () = stopped.clone() => break,
+                    Some(_) = connections.join_next() => {}
+                    connection = acceptor.next() => {
+                        let link = connection.link.clone();
+                        connections.spawn(http::serve(connection, link, router.clone(), stopped.clone()));
+                    }
+                }
             }
+            drop(acceptor);
+            while connections.join_next().await.is_some() {}
         })
     }
 }
