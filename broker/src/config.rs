@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use magnetar_common::identity::{AuthConfig, CredentialsFrom};
 use magnetar_common::memory::{self, fitting};
+use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
 use magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE;
 
 use crate::managed_ledger::{MlConfig, Quorums};
@@ -22,6 +24,18 @@ pub enum Membership {
     Cluster { lease: Duration },
 }
 
+/// The ports with TLS; 0 means any free one.
+#[derive(Clone, Debug)]
+pub struct TlsPorts {
+    pub files: TlsConfig,
+    pub broker_port: u16,
+    pub https_port: u16,
+    /// QUIC is served too, on the UDP port with the number of `broker_port`.
+    pub quic: bool,
+    /// The other ports answer probes, and tell all others to use TLS.
+    pub required: bool,
+}
+
 /// Sizes are bytes. The defaults suit one broker with three bookies; where memory is scarce those of buffers are smaller.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
@@ -29,7 +43,7 @@ pub struct BrokerConfig {
     pub cluster: String,
     /// Whether other brokers share the metadata store.
     pub membership: Membership,
-    /// Further addresses for clients, by name: `pulsar://host:port` each. A client asks for one by its name.
+    /// Further addresses for clients, by name: `pulsar://host:port`, `pulsar+ssl://host:port`, or both with a comma between.
     pub listeners: BTreeMap<String, String>,
     /// Address both listeners bind to.
     pub bind: IpAddr,
@@ -37,6 +51,14 @@ pub struct BrokerConfig {
     pub broker_port: u16,
     /// Port of the admin REST API; 0 means any free one.
     pub http_port: u16,
+    /// `None`: there are none.
+    pub tls: Option<TlsPorts>,
+    /// `None`: everyone may do everything.
+    pub auth: Option<AuthConfig>,
+    /// Set: other brokers are called with TLS only.
+    pub peer_tls: Option<TlsClientConfig>,
+    /// What this broker shows to others, beside its certificate.
+    pub peer_credentials: CredentialsFrom,
     /// Host that clients are told to dial. `None`: the bind address, or loopback if that is unspecified.
     pub advertise: Option<String>,
     /// Bookies over which a ledger is spread.
@@ -85,6 +107,10 @@ impl Default for BrokerConfig {
             bind: IpAddr::V4(Ipv4Addr::LOCALHOST),
             broker_port: 6650,
             http_port: 8080,
+            tls: None,
+            auth: None,
+            peer_tls: None,
+            peer_credentials: CredentialsFrom::Nowhere,
             advertise: None,
             ensemble: 3,
             write_quorum: 3,

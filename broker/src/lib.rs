@@ -3,6 +3,7 @@
 //! `deploy` starts it as a role, tests start it in-process. It must never know of a bookie's inside (they meet on the
 //! wire, through the ledger client) nor which metadata store is below it.
 
+pub mod access;
 pub mod admin;
 pub mod balance;
 pub mod broker;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use regex::Regex;
 
 /// A module imports only what stands behind it here.
-const ORDER: [&str; 15] = [
+const ORDER: [&str; 16] = [
     // Starts and stops the rest.
     "service",
     // Fronts: requests in, answers out.
@@ -15,6 +15,7 @@ const ORDER: [&str; 15] = [
     "protocol",
     // What they serve from.
     "broker",
+    "access",
     "config",
     "namespace",
     "balance",

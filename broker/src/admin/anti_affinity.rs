@@ -1,17 +1,21 @@
 //! `/namespaces/…/antiAffinity`: groups of namespaces that are served apart from each other.
 
+use axum::Json;
 use axum::response::{IntoResponse, NoContent, Response};
-use axum::routing::get;
-use axum::{Json, Router};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Namespace, Params};
+use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::get;
 use super::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/namespaces/{tenant}/{namespace}/antiAffinity", get(read).post(write).delete(remove))
-        .route("/namespaces/{cluster}/antiAffinity/{group}", get(members))
+    Routes::new()
+        .route(
+            "/namespaces/{tenant}/{namespace}/antiAffinity",
+            get(TenantAdmin, read).post(TenantAdmin, write).delete(TenantAdmin, remove),
+        )
+        .route("/namespaces/{cluster}/antiAffinity/{group}", get(Superuser, members))
 }
 
 async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Response> {

@@ -1,17 +1,18 @@
 //! `/namespaces/…/persistence/bookieAffinity`: which bookies a namespace's ledgers may lie on.
 
+use axum::Json;
 use axum::response::{IntoResponse, NoContent, Response};
-use axum::routing::get;
-use axum::{Json, Router};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Namespace};
+use super::routes::Need::Superuser;
+use super::routes::get;
 use super::{Routes, Service, targets};
 use crate::namespace::BookieAffinityGroup;
 
 pub(super) fn routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/persistence/bookieAffinity";
-    Router::new().route(path, get(read).post(write).delete(remove))
+    Routes::new().route(path, get(Superuser, read).post(Superuser, write).delete(Superuser, remove))
 }
 
 async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Response> {

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
 use magnetar_common::layout;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Params};
+use super::routes::Need::Superuser;
+use super::routes::get;
 use super::{Routes, Service};
 use crate::namespace::StoreError;
 
@@ -28,10 +29,13 @@ struct Place {
 }
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/bookies/all", get(list))
-        .route("/bookies/racks-info", get(racks))
-        .route("/bookies/racks-info/{bookie}", get(rack).post(place).delete(remove))
+    Routes::new()
+        .route("/bookies/all", get(Superuser, list))
+        .route("/bookies/racks-info", get(Superuser, racks))
+        .route(
+            "/bookies/racks-info/{bookie}",
+            get(Superuser, rack).post(Superuser, place).delete(Superuser, remove),
+        )
 }
 
 async fn list(service: Service) -> AdminResult<Json<Value>> {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use axum::Json;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::usage;
 use serde::Serialize;
@@ -15,20 +14,22 @@ use serde_json::{Map, Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath};
 use super::policies::object_at;
+use super::routes::Need::{self, Broker, Superuser};
+use super::routes::{get, post};
 use super::{Routes, Service, brokers, targets};
 use crate::balance::{BrokerRecord, BundleStats, Parts};
 use crate::metrics;
 use crate::topic::TopicStats;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/broker-stats/load-report", get(load_report))
-        .route("/broker-stats/metrics", get(metrics))
-        .route("/broker-stats/mbeans", get(process))
-        .route("/broker-stats/topics", get(topics))
-        .route("/broker-stats/destinations", get(topics))
-        .route("/broker-stats/allocator-stats/{allocator}", get(allocator))
-        .route("/broker-stats/resource-groups/{broker}", post(divide_rates))
+    Routes::new()
+        .route("/broker-stats/load-report", get(Superuser, load_report))
+        .route("/broker-stats/metrics", get(Need::Metrics, metrics))
+        .route("/broker-stats/mbeans", get(Superuser, process))
+        .route("/broker-stats/topics", get(Superuser, topics))
+        .route("/broker-stats/destinations", get(Superuser, topics))
+        .route("/broker-stats/allocator-stats/{allocator}", get(Superuser, allocator))
+        .route("/broker-stats/resource-groups/{broker}", post(Broker, divide_rates))
 }
 
 /// One line of metrics, as Pulsar's tools read them.

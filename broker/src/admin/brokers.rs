@@ -1,9 +1,8 @@
 //! `/brokers`: the cluster's brokers, their bundles, and the configuration of this one.
 
+use axum::Json;
 use axum::extract::OriginalUri;
 use axum::response::{IntoResponse, NoContent, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::{Value, json};
@@ -11,21 +10,22 @@ use serde_json::{Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::InPath;
 use super::redirect::redirect;
+use super::routes::Need::{Login, Public, Superuser};
+use super::routes::{get, post};
 use super::{Routes, Service, targets};
 use crate::broker::BrokerService;
-use crate::namespace::Owner;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/brokers", get(list))
-        .route("/brokers/{cluster}", get(list_of_cluster))
-        .route("/brokers/ready", get(ready))
-        .route("/brokers/leaderBroker", get(leader))
-        .route("/brokers/{cluster}/{broker}/ownedNamespaces", get(owned))
-        .route("/brokers/version", get(|| async { env!("CARGO_PKG_VERSION") }))
-        .route("/brokers/internal-configuration", get(internal_configuration))
-        .route("/brokers/shutdown", post(shut_down))
-        .route("/brokers/configuration/runtime", get(runtime_configuration))
+    Routes::new()
+        .route("/brokers", get(Superuser, list))
+        .route("/brokers/{cluster}", get(Superuser, list_of_cluster))
+        .route("/brokers/ready", get(Public, ready))
+        .route("/brokers/leaderBroker", get(Superuser, leader))
+        .route("/brokers/{cluster}/{broker}/ownedNamespaces", get(Superuser, owned))
+        .route("/brokers/version", get(Login, || async { env!("CARGO_PKG_VERSION") }))
+        .route("/brokers/internal-configuration", get(Superuser, internal_configuration))
+        .route("/brokers/shutdown", post(Superuser, shut_down))
+        .route("/brokers/configuration/runtime", get(Superuser, runtime_configuration))
 }
 
 /// `host:port` of the HTTP port, as Pulsar names brokers.
@@ -71,9 +71,7 @@ async fn owned(
     if broker != cluster.id() {
         let brokers = cluster.directory().now();
         let record = brokers.get(&broker).ok_or_else(|| AdminError::not_found(format!("broker {broker}")))?;
-        let owner =
-            Owner { broker_url: record.pulsar_service_url.clone(), http_url: record.web_service_url.clone() };
-        return Ok(redirect(&owner, &uri, false));
+        return Ok(redirect(&record.addresses(), &uri, false));
     }
     answer(cluster.held())
 }

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{OriginalUri, Query};
 use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, NoContent, Response};
-use axum::routing::{get, put};
-use axum::{Json, Router};
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 use serde::Serialize;
@@ -15,19 +14,21 @@ use serde::Serialize;
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Namespace, Params};
 use super::redirect::redirect;
+use super::routes::Need::{Broker, Lookup, Superuser, TenantAdmin};
+use super::routes::{get, put};
 use super::{Routes, Service, targets};
 use crate::broker::BrokerService;
 use crate::namespace::{BundleError, Cluster, HandOver, Policies, SplitAt, StoreError};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/bundles", get(served))
-        .route("/namespaces/{tenant}/{namespace}/bundles", get(list))
-        .route("/namespaces/{tenant}/{namespace}/unload", put(unload_all))
-        .route("/namespaces/{tenant}/{namespace}/{bundle}/unload", put(unload))
-        .route("/namespaces/{tenant}/{namespace}/{bundle}/split", put(split))
-        .route("/namespaces/{tenant}/{namespace}/{bundle}/topicHashPositions", get(positions))
-        .route("/namespaces/{tenant}/{namespace}/{bundle}/takeOver", put(take_over))
+    Routes::new()
+        .route("/bundles", get(Superuser, served))
+        .route("/namespaces/{tenant}/{namespace}/bundles", get(Lookup, list))
+        .route("/namespaces/{tenant}/{namespace}/unload", put(Superuser, unload_all))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/unload", put(Superuser, unload))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/split", put(Superuser, split))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/topicHashPositions", get(TenantAdmin, positions))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/takeOver", put(Broker, take_over))
 }
 
 impl From<BundleError> for AdminError {
@@ -208,7 +209,7 @@ async fn positions(
     let wanted = wanted.iter().filter(|(key, _)| key == "topics");
     let wanted: Vec<TopicName> =
         wanted.map(|(_, topic)| decode(topic).unwrap_or_default().parse()).collect::<Result<_, _>>()?;
-    let mut topics = targets::names(&service, &name, true).await?;
+    let mut topics = service.store.topics(&name).await?;
     topics.retain(|topic| {
         let is_wanted =
             wanted.is_empty() || wanted.contains(topic) || wanted.contains(&topic.without_partition());

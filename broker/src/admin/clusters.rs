@@ -1,22 +1,26 @@
 //! `/clusters`: the records of clusters, and which of them are peers.
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
 use magnetar_common::layout;
 use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult, not_part};
 use super::extract::{Body, InPath, Params};
+use super::routes::Need::{Login, Superuser};
+use super::routes::get;
 use super::{Routes, Service};
 use crate::namespace::ClusterData;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/clusters", get(list))
-        .route("/clusters/{cluster}", get(read).put(create).post(update).delete(remove))
-        .route("/clusters/{cluster}/peers", get(peers).post(set_peers))
-        .route("/clusters/{cluster}/migrate", get(migration).post(migrate))
+    Routes::new()
+        .route("/clusters", get(Login, list))
+        .route(
+            "/clusters/{cluster}",
+            get(Superuser, read).put(Superuser, create).post(Superuser, update).delete(Superuser, remove),
+        )
+        .route("/clusters/{cluster}/peers", get(Superuser, peers).post(Superuser, set_peers))
+        .route("/clusters/{cluster}/migrate", get(Superuser, migration).post(Superuser, migrate))
 }
 
 async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {

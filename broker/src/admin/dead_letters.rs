@@ -5,8 +5,7 @@ use std::sync::Arc;
 use axum::body::{Body as RawBody, to_bytes};
 use axum::http::StatusCode;
 use axum::response::{NoContent, Response};
-use axum::routing::{get, post, put};
-use axum::{Json, Router};
+use axum::{Extension, Json};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::entry;
 use serde::Serialize;
@@ -15,7 +14,10 @@ use serde_json::{Map, Value};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Params, Subscription, Topic};
 use super::policies::{object_at, or_nothing};
+use super::routes::Need::{Broker, TenantAdmin};
+use super::routes::{get, post, put};
 use super::{Routes, Service, targets};
+use crate::access::{Caller, Denied, Permission, Scope};
 use crate::broker::BrokerService;
 use crate::policies::{DEAD_LETTER_POLICIES, DeadLetterPolicy};
 use crate::topic::{PeekedEntry, returned};
@@ -24,11 +26,17 @@ use crate::topic::{PeekedEntry, returned};
 const METADATA_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn routes() -> Routes {
-    let of_subscription = Router::new()
-        .route("/deadLetterPolicy", get(read).put(write).post(write).delete(remove))
-        .route("/replayDeadLetters", post(replay));
-    Router::new()
-        .route("/{tenant}/{namespace}/{topic}/entry", put(store))
+    let of_subscription = Routes::new()
+        .route(
+            "/deadLetterPolicy",
+            get(TenantAdmin, read)
+                .put(TenantAdmin, write)
+                .post(TenantAdmin, write)
+                .delete(TenantAdmin, remove),
+        )
+        .route("/replayDeadLetters", post(TenantAdmin, replay));
+    Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/entry", put(Broker, store))
         .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", of_subscription)
 }
 
@@ -47,6 +55,7 @@ async fn read(
 /// The subscription need not exist yet.
 async fn write(
     service: Service,
+    Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
     Subscription(name): Subscription,
     body: Body,
@@ -54,11 +63,26 @@ async fn write(
     targets::policies(&service, topic.namespace()).await?;
     let policy: DeadLetterPolicy = body.json()?;
     let policy = serde_json::to_value(policy).map_err(AdminError::internal)?;
+    check_target(&service, &caller, &policy).await?;
     let set = |record: &mut Map<String, Value>| {
         object_at(record, DEAD_LETTER_POLICIES).insert(name.clone(), policy.clone());
     };
     service.store.update_topic_policies(&topic, set).await?;
     Ok(NoContent)
+}
+
+/// The broker stores dead letters with its own rights, so the caller who names their topic must be allowed to produce there.
+pub(super) async fn check_target(
+    service: &BrokerService,
+    caller: &Caller,
+    policy: &Value,
+) -> AdminResult<()> {
+    if let Ok(DeadLetterPolicy { dead_letter_topic: Some(target), .. }) =
+        serde_json::from_value(policy.clone())
+    {
+        service.access.check(caller, &Permission::Produce(Scope::Topic(target.0))).await?;
+    }
+    Ok(())
 }
 
 async fn remove(
@@ -83,7 +107,7 @@ async fn remove(
 struct Replayed {
     /// Entries stored in their topics again, durable there before they were acknowledged here.
     entries: u64,
-    /// Entries that do not name their topic; they stay.
+    /// Entries that name no topic that the caller may produce to; they stay.
     left: u64,
 }
 
@@ -92,18 +116,20 @@ struct Replayed {
 /// get the same messages. It may be repeated after an error; an entry may then be twice in its topic.
 async fn replay(
     service: Service,
+    Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> AdminResult<Json<Replayed>> {
     let mut replayed = Replayed::default();
     for topic in targets::used(&service, &topic).await? {
-        replay_topic(&service, &topic, &name, &mut replayed).await?;
+        replay_topic(&service, &caller, &topic, &name, &mut replayed).await?;
     }
     Ok(Json(replayed))
 }
 
 async fn replay_topic(
     service: &Arc<BrokerService>,
+    caller: &Caller,
     topic: &TopicName,
     subscription: &str,
     replayed: &mut Replayed,
@@ -122,7 +148,7 @@ async fn replay_topic(
         if entry.position > last {
             break;
         }
-        match send_back(service, &entry).await? {
+        match send_back(service, caller, &entry).await? {
             true => {
                 handle.skip_ids(subscription, vec![entry.position]).await?;
                 replayed.entries += 1;
@@ -134,10 +160,17 @@ async fn replay_topic(
     Ok(())
 }
 
-/// False: the entry does not name its topic.
-async fn send_back(service: &Arc<BrokerService>, dead: &PeekedEntry) -> AdminResult<bool> {
+/// False: the entry names no topic that the caller may produce to.
+async fn send_back(service: &Arc<BrokerService>, caller: &Caller, dead: &PeekedEntry) -> AdminResult<bool> {
     let now_ms = service.clock.unix_ms();
     let Ok(Some(back)) = returned(&dead.headers_and_payload, now_ms) else { return Ok(false) };
+    // Any producer can write a message that names any topic.
+    for (topic, _) in &back {
+        match service.access.check(caller, &Permission::Produce(Scope::Topic(topic.clone()))).await {
+            Err(Denied::Forbidden { .. }) => return Ok(false),
+            checked => checked?,
+        }
+    }
     for (topic, entry) in back {
         service.store_entry(&topic, entry, None).await.map_err(|error| {
             let reason = format!("entry {} could not be stored in {topic}: {error}", dead.position);

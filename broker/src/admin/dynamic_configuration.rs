@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::{delete, get, post};
-use axum::{Json, Router};
 
 use super::error::AdminResult;
 use super::extract::InPath;
+use super::routes::Need::Superuser;
+use super::routes::{delete, get, post};
 use super::{Routes, Service};
 use crate::namespace::BrokerSettings;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/brokers/configuration", get(|| async { Json(BrokerSettings::names()) }))
-        .route("/brokers/configuration/values", get(values))
-        .route("/brokers/configuration/{name}", delete(remove))
-        .route("/brokers/configuration/{name}/{value}", post(write))
+    Routes::new()
+        .route("/brokers/configuration", get(Superuser, || async { Json(BrokerSettings::names()) }))
+        .route("/brokers/configuration/values", get(Superuser, values))
+        .route("/brokers/configuration/{name}", delete(Superuser, remove))
+        .route("/brokers/configuration/{name}/{value}", post(Superuser, write))
 }
 
 async fn values(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {

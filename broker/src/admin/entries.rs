@@ -3,10 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
-use axum::{Json, Router};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::MessageMetadata;
 use magnetar_proto::pulsar::entry;
@@ -17,17 +16,19 @@ use serde_json::{Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Last, Params, Subscription, Topic};
 use super::message_id::MessageId;
+use super::routes::Need::Consume;
+use super::routes::{get, put};
 use super::{Routes, Service, header_names, message_id, targets};
 use crate::topic::timestamp::iso8601;
 use crate::topic::{InternalStats, LedgerInternalStats, PeekedEntry, inflate};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/{tenant}/{namespace}/{topic}/subscription/{subscription}/position/{n}", get(peek))
-        .route("/{tenant}/{namespace}/{topic}/ledger/{ledger}/entry/{entry}", get(read))
-        .route("/{tenant}/{namespace}/{topic}/messageid/{unix_ms}", get(find_by_time))
-        .route("/{tenant}/{namespace}/{topic}/examinemessage", get(examine))
-        .route("/{tenant}/{namespace}/{topic}/backlogSize", put(size_from))
+    Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/subscription/{subscription}/position/{n}", get(Consume, peek))
+        .route("/{tenant}/{namespace}/{topic}/ledger/{ledger}/entry/{entry}", get(Consume, read))
+        .route("/{tenant}/{namespace}/{topic}/messageid/{unix_ms}", get(Consume, find_by_time))
+        .route("/{tenant}/{namespace}/{topic}/examinemessage", get(Consume, examine))
+        .route("/{tenant}/{namespace}/{topic}/backlogSize", put(Consume, size_from))
 }
 
 #[derive(Deserialize)]

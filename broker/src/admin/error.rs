@@ -1,11 +1,14 @@
 //! Errors of the admin API: a status code and `{"reason": …}`, as Pulsar's tools expect.
 
 use axum::Json;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use serde_json::json;
 
+use crate::access::Denied;
+use crate::broker::ListError;
 use crate::broker::peers::{PeerAnswer, Unreachable};
 use crate::namespace::{LoadError, StoreError};
 use crate::topic::TopicError;
@@ -87,6 +90,34 @@ impl From<Unreachable> for AdminError {
     }
 }
 
+impl From<Rejected> for AdminError {
+    fn from(error: Rejected) -> Self {
+        let status = match error {
+            Rejected::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Rejected::Missing(_) | Rejected::Invalid(_) => StatusCode::UNAUTHORIZED,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<Denied> for AdminError {
+    fn from(error: Denied) -> Self {
+        match error {
+            Denied::Forbidden { .. } => Self::new(StatusCode::FORBIDDEN, error.to_string()),
+            Denied::Unknown(error) => error.into(),
+        }
+    }
+}
+
+impl From<ListError> for AdminError {
+    fn from(error: ListError) -> Self {
+        match error {
+            ListError::Busy => Self::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()),
+            ListError::Store(error) => error.into(),
+        }
+    }
+}
+
 impl From<InvalidName> for AdminError {
     fn from(error: InvalidName) -> Self {
         Self::precondition(error.to_string())
@@ -151,6 +182,8 @@ impl From<TopicError> for AdminError {
 
 impl IntoResponse for AdminError {
     fn into_response(self) -> Response {
-        (self.status, Json(json!({ "reason": self.reason }))).into_response()
+        let challenge =
+            (self.status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+        (self.status, challenge, Json(json!({ "reason": self.reason }))).into_response()
     }
 }

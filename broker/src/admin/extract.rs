@@ -9,7 +9,7 @@ use axum::extract::{
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part, decode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -18,10 +18,16 @@ use super::error::{AdminError, AdminResult};
 /// A longer name of a subscription would not fit into a metadata key everywhere.
 const SUBSCRIPTION_BYTES_MAX: usize = 1024;
 
+/// `{tenant}` of the path.
+pub(super) struct Tenant(pub(super) String);
+
+/// The domain that the route names; persistent where it names none.
+pub(super) struct OfDomain(pub(super) Domain);
+
 /// `{tenant}/{namespace}` of the path.
 pub(super) struct Namespace(pub(super) NamespaceName);
 
-/// `{tenant}/{namespace}/{topic}` of the path; the domain comes with the router, as an extension. The topic's local
+/// `{tenant}/{namespace}/{topic}` of the path, in the domain of the route. The topic's local
 /// name is decoded exactly once.
 pub(super) struct Topic(pub(super) TopicName);
 
@@ -92,6 +98,25 @@ impl<T: FromStr, S: Send + Sync> FromRequestParts<S> for Last<T> {
     }
 }
 
+impl<S: Send + Sync> FromRequestParts<S> for Tenant {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
+        let tenant = free_name(parts, "{tenant}")?;
+        check_part(&tenant, "tenant name")?;
+        Ok(Self(tenant))
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for OfDomain {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
+        let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        Ok(Self(if route.contains("/non-persistent/") { Domain::NonPersistent } else { Domain::Persistent }))
+    }
+}
+
 impl<S: Send + Sync> FromRequestParts<S> for Namespace {
     type Rejection = AdminError;
 
@@ -107,7 +132,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Topic {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> AdminResult<Self> {
         let Namespace(namespace) = Namespace::from_request_parts(parts, state).await?;
         let topic = free_name(parts, "{topic}")?;
-        let domain = parts.extensions.get::<Domain>().copied().unwrap_or(Domain::Persistent);
+        let OfDomain(domain) = OfDomain::from_request_parts(parts, state).await?;
         Ok(Self(TopicName::new(domain, namespace, &topic)?))
     }
 }

@@ -3,22 +3,24 @@
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
 use magnetar_common::layout;
 use serde::Deserialize;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath};
+use super::routes::Need::Superuser;
+use super::routes::get;
 use super::{Routes, Service};
 use crate::balance::FailureDomain;
 use crate::broker::BrokerService;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/clusters/{cluster}/failureDomains", get(list))
-        .route("/clusters/{cluster}/failureDomains/{domain}", get(read).post(write).delete(remove))
+    Routes::new().route("/clusters/{cluster}/failureDomains", get(Superuser, list)).route(
+        "/clusters/{cluster}/failureDomains/{domain}",
+        get(Superuser, read).post(Superuser, write).delete(Superuser, remove),
+    )
 }
 
 #[derive(Deserialize)]

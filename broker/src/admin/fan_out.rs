@@ -9,6 +9,7 @@ use magnetar_common::topic_name::TopicName;
 
 use super::error::{AdminError, AdminResult};
 use super::targets;
+use crate::access::Caller;
 use crate::broker::BrokerService;
 use crate::broker::peers::{PeerAnswer, topic_path};
 use crate::namespace::{Asked, Located};
@@ -25,6 +26,7 @@ pub(super) async fn to_partitions(
     let body = to_bytes(body, super::BODY_BYTES_MAX).await;
     let body = body.map_err(|error| AdminError::bad_request(error.to_string()))?;
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let caller = head.extensions.get::<Caller>();
     let call = |partition: TopicName| {
         let (method, body, query) = (head.method.clone(), body.clone(), &query);
         async move {
@@ -32,7 +34,7 @@ pub(super) async fn to_partitions(
             let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
             let path = format!("{}/{rest}{query}", topic_path(&partition));
             service
-                .call_broker(&owner, method, path.trim_end_matches('/'), body)
+                .call_broker_for(caller, &owner, method, path.trim_end_matches('/'), body)
                 .await
                 .map_err(AdminError::from)
         }

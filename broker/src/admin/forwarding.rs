@@ -17,16 +17,20 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use magnetar_common::net::Link;
 
 use super::error::{AdminError, AdminResult};
+use super::redirect::Redirect;
 use crate::broker::BrokerService;
-use crate::broker::peers::{self, REDIRECTS_MAX};
+use crate::broker::peers::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
 
 /// For the head of another broker's answer: longer than any call of the admin REST takes there.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Headers of one connection (RFC 9110, 7.6.1), and those that are written anew for the next.
-const OF_A_CONNECTION: [&str; 9] = [
+const OF_A_CONNECTION: [&str; 11] = [
+    ORIGINAL_PRINCIPAL,
+    "authorization",
     "connection",
     "content-length",
     "expect",
@@ -44,8 +48,15 @@ pub(super) async fn forward(
     request: Request,
     next: Next,
 ) -> Response {
-    if !service.ownership.is_shared() || came_by(&request, &service.advertised.http_url) {
-        return next.run(request).await;
+    let is_encrypted = request.extensions().get::<Link>().is_some_and(|link| link.is_encrypted);
+    let own = service
+        .advertised
+        .http_url_tls
+        .as_ref()
+        .filter(|_| is_encrypted)
+        .unwrap_or(&service.advertised.http_url);
+    if !service.ownership.is_shared() || came_by(&request, own) {
+        return as_safe(next.run(request).await, is_encrypted);
     }
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, super::BODY_BYTES_MAX).await else {
@@ -54,9 +65,25 @@ pub(super) async fn forward(
     };
     let kept = head.clone();
     let answer = next.run(Request::from_parts(head, Body::from(body.clone()))).await;
-    match redirected(&answer) {
-        Some(to) => follow(&service, kept, body, to).await.unwrap_or_else(IntoResponse::into_response),
-        None => answer,
+    let to = answer.extensions().get::<Redirect>().map(|to| service.peers.url(&to.broker, &to.path));
+    match to.filter(|url| service.may_follow(url)) {
+        Some(url) => follow(&service, kept, body, url).await.into_response(),
+        None => as_safe(answer, is_encrypted),
+    }
+}
+
+/// A caller that came with TLS is sent on with TLS only: it takes its credentials along.
+fn as_safe(answer: Response, is_encrypted: bool) -> Response {
+    let Some(to) = answer.extensions().get::<Redirect>().filter(|_| is_encrypted) else { return answer };
+    match &to.broker.http_url_tls {
+        Some(base) => to.clone().at(base),
+        None => {
+            let reason = format!(
+                "broker {}, which is to answer this, has no TLS; give it --tls-cert",
+                to.broker.http_url
+            );
+            AdminError::new(StatusCode::BAD_GATEWAY, reason).into_response()
+        }
     }
 }
 
@@ -70,14 +97,7 @@ fn came_by(request: &Request, http_url: &str) -> bool {
     told.is_some() && told.as_ref().map(parts) == dialled.as_ref().map(parts)
 }
 
-/// Where a redirect leads, if this is one to a broker.
-fn redirected(answer: &Response) -> Option<Uri> {
-    let location = answer.headers().get(header::LOCATION).filter(|_| answer.status().is_redirection())?;
-    let uri: Uri = location.to_str().ok()?.parse().ok()?;
-    (uri.scheme_str() == Some("http")).then_some(uri)
-}
-
-async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: Uri) -> AdminResult<Response> {
+async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String) -> AdminResult<Response> {
     let mut to = first;
     for _ in 0..REDIRECTS_MAX {
         let call = tokio::select! {
@@ -85,12 +105,12 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: Uri) -
             () = service.clock.sleep(PATIENCE) => Err(io::ErrorKind::TimedOut.into()),
         };
         let answer = call.map_err(|error| {
-            let broker = to.authority().map(Authority::as_str).unwrap_or_default();
+            let broker = to.split('/').nth(2).unwrap_or_default();
             let reason =
                 format!("broker {broker}, which is to answer this, cannot be asked: {error}; try again");
             AdminError::new(StatusCode::BAD_GATEWAY, reason)
         })?;
-        match redirected(&answer) {
+        match redirected(&answer).filter(|next| service.may_follow(next)) {
             Some(next) => to = next,
             None => return Ok(answer),
         }
@@ -100,15 +120,13 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: Uri) -
 }
 
 /// The same call at another broker. The answer's body is streamed.
-async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &Uri) -> io::Result<Response> {
-    let broker = to.authority().ok_or(io::ErrorKind::InvalidInput)?.as_str();
-    let path = to.path_and_query().map_or("/", |path| path.as_str());
-    let mut request = Request::builder().method(&head.method).uri(path);
+async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &str) -> io::Result<Response> {
+    let mut request = Request::builder().method(&head.method);
     if let Some(headers) = request.headers_mut() {
         *headers = end_to_end(&head.headers);
     }
     let request = request.body(Body::from(body)).map_err(io::Error::other)?;
-    let (mut head, body) = peers::send(&service.environment, broker, request).await?.into_parts();
+    let (mut head, body) = service.peers.send(to, head.extensions.get(), request).await?.into_parts();
     head.headers = end_to_end(&head.headers);
     Ok(Response::from_parts(head, Body::new(body)))
 }

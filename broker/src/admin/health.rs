@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use axum::Extension;
 use axum::http::StatusCode;
-use axum::routing::get;
-use axum::{Extension, Router};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -18,6 +17,8 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::{api, entry};
 
 use super::error::{AdminError, AdminResult};
+use super::routes::Need::Metrics;
+use super::routes::get;
 use super::{Routes, Service};
 use crate::broker::BrokerService;
 use crate::namespace::heartbeat_of;
@@ -36,7 +37,9 @@ const EXPLAIN_MAX: Duration = Duration::from_secs(2);
 const TRIES: usize = 3;
 
 pub(super) fn routes() -> Routes {
-    Router::new().route("/brokers/health", get(health)).layer(Extension(Arc::new(HealthCheck::default())))
+    Routes::new()
+        .route("/brokers/health", get(Metrics, health))
+        .wrapped(|router| router.layer(Extension(Arc::new(HealthCheck::default()))))
 }
 
 async fn health(
@@ -225,7 +228,8 @@ mod tests {
     async fn all_who_ask_share_one_test_and_are_told_what_is_missing_in_bounded_time() {
         let clock = ManualClock::new();
         let environment = Environment { clock: Arc::clone(&clock) as SharedClock, ..Environment::system() };
-        let owner = Owner { broker_url: "pulsar://h:1".into(), http_url: "http://h:2".into() };
+        let owner =
+            Owner { broker_url: "pulsar://h:1".into(), http_url: "http://h:2".into(), ..Owner::default() };
         let topics = Arc::new(Waiting::default());
         let loader = Arc::clone(&topics) as Arc<dyn LoadTopic>;
         let metadata = Arc::new(MemoryStore::new());

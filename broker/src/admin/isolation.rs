@@ -1,22 +1,26 @@
 //! `/clusters/{cluster}/namespaceIsolationPolicies`: which brokers may serve which namespaces.
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
 use serde::Serialize;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath};
+use super::routes::Need::Superuser;
+use super::routes::get;
 use super::{Routes, Service, brokers};
 use crate::balance::{InvalidPattern, Isolation, IsolationPolicies, IsolationPolicy};
 
 pub(super) fn routes() -> Routes {
     let path = "/clusters/{cluster}/namespaceIsolationPolicies";
-    Router::new()
-        .route(path, get(list))
-        .route(&format!("{path}/brokers"), get(of_brokers))
-        .route(&format!("{path}/brokers/{{broker}}"), get(of_broker))
-        .route(&format!("{path}/{{policy}}"), get(read).post(write).delete(remove))
+    Routes::new()
+        .route(path, get(Superuser, list))
+        .route(&format!("{path}/brokers"), get(Superuser, of_brokers))
+        .route(&format!("{path}/brokers/{{broker}}"), get(Superuser, of_broker))
+        .route(
+            &format!("{path}/{{policy}}"),
+            get(Superuser, read).post(Superuser, write).delete(Superuser, remove),
+        )
 }
 
 /// The namespaces that policies give to a broker.

@@ -1,28 +1,28 @@
 //! HTTP lookup: which broker serves a topic, and in which bundle it falls.
 
+use axum::Json;
 use axum::extract::OriginalUri;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Extension, Json, Router};
-use magnetar_common::topic_name::Domain;
 use serde_json::json;
 
 use super::error::AdminResult;
 use super::extract::{Params, Topic};
 use super::redirect::redirect;
+use super::routes::Need::{List, Lookup};
+use super::routes::get;
 use super::{Routes, Service, targets};
 use crate::namespace::{Asked, Located};
 
 pub(super) fn routes() -> Routes {
     let topics = || {
-        Router::new()
-            .route("/{tenant}/{namespace}/{topic}", get(owner))
-            .route("/{tenant}/{namespace}/{topic}/bundle", get(bundle))
+        Routes::new()
+            .route("/{tenant}/{namespace}/{topic}", get(Lookup, owner))
+            .route("/{tenant}/{namespace}/{topic}/bundle", get(List, bundle))
     };
-    Router::new()
-        .nest("/lookup/v2/topic/persistent", topics().layer(Extension(Domain::Persistent)))
-        .nest("/lookup/v2/topic/non-persistent", topics().layer(Extension(Domain::NonPersistent)))
+    Routes::new()
+        .nest("/lookup/v2/topic/persistent", topics())
+        .nest("/lookup/v2/topic/non-persistent", topics())
 }
 
 async fn owner(
@@ -43,9 +43,9 @@ async fn owner(
     // The C++ client fails without brokerUrlTls, be it empty.
     Ok(Json(json!({
         "brokerUrl": owner.broker_url,
-        "brokerUrlTls": "",
+        "brokerUrlTls": owner.broker_url_tls.unwrap_or_default(),
         "httpUrl": owner.http_url,
-        "httpUrlTls": "",
+        "httpUrlTls": owner.http_url_tls.unwrap_or_default(),
         "nativeUrl": owner.broker_url,
     }))
     .into_response())

@@ -21,6 +21,7 @@ mod extract;
 mod failure_domains;
 mod fan_out;
 mod forwarding;
+mod guard;
 mod header_names;
 mod health;
 mod internal_info;
@@ -38,6 +39,7 @@ mod publishing;
 mod redirect;
 mod resource_groups;
 mod resource_quotas;
+mod routes;
 mod schemas;
 mod subscription_changes;
 mod subscriptions;
@@ -45,46 +47,56 @@ mod targets;
 mod tenants;
 #[cfg(test)]
 mod tests;
+mod top;
 mod topics;
 mod unsupported;
 mod v1;
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
 use axum::middleware;
-use axum::routing::get;
-use axum::{Extension, Router};
-use magnetar_common::topic_name::Domain;
+use axum::response::Redirect;
 
 use crate::broker::BrokerService;
 use error::AdminError;
+use routes::Need::{Metrics, Public};
+use routes::{Routes, get};
 
 /// No admin body is larger: policies and schemas are a few KiB.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 type Service = axum::extract::State<Arc<BrokerService>>;
-type Routes = Router<Arc<BrokerService>>;
 
 /// Every path that the HTTP port answers.
 pub fn router(service: Arc<BrokerService>) -> Router {
-    let of_topics = |domain: Domain| {
-        Router::new()
+    let (router, needs) = all_routes(&service).into_parts();
+    router
+        .layer(middleware::from_fn_with_state((Arc::clone(&service), Arc::new(needs)), guard::check))
+        .layer(middleware::from_fn(detached::detached))
+        .with_state(service)
+}
+
+fn all_routes(service: &Arc<BrokerService>) -> Routes {
+    let to_owner = middleware::from_fn_with_state(Arc::clone(service), redirect::to_owner);
+    let of_topics = || {
+        Routes::new()
             .merge(topics::routes())
             .merge(subscriptions::routes())
             .merge(entries::routes())
             .merge(dead_letters::routes())
             .merge(policies::of_topics())
-            .layer(middleware::from_fn_with_state(Arc::clone(&service), redirect::to_owner))
+            .wrapped(|router| router.layer(to_owner.clone()))
             // Any broker answers these: they are about records, or ask the owners themselves.
             .merge(partitions::routes())
             .merge(permissions::of_topics())
-            .layer(Extension(domain))
     };
-    let admin = Router::new()
+    let admin = Routes::new()
         .merge(brokers::routes())
         .merge(broker_stats::routes())
+        .merge(top::routes())
         .merge(dynamic_configuration::routes())
         .merge(bookies::routes())
         .merge(resource_groups::routes())
@@ -102,23 +114,25 @@ pub fn router(service: Arc<BrokerService>) -> Router {
         .merge(policies::of_namespaces())
         .merge(permissions::of_namespaces())
         .merge(schemas::routes())
-        .nest("/persistent", of_topics(Domain::Persistent))
-        .nest("/non-persistent", of_topics(Domain::NonPersistent));
-    Router::new()
+        .nest("/persistent", of_topics())
+        .nest("/non-persistent", of_topics());
+    Routes::new()
         .nest("/admin/v2", admin)
         .merge(v1::routes())
         .merge(lookup::routes())
         .merge(publishing::routes())
-        .merge(crate::metrics::routes())
-        .route("/status.html", get(|| async { "OK" }))
-        .fallback(|| async { AdminError::not_found("this path of the admin REST v2") })
-        .method_not_allowed_fallback(|| async {
-            AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
+        .route("/metrics", get(Metrics, || async { Redirect::temporary("/metrics/") }))
+        .route("/metrics/", get(Metrics, crate::metrics::scrape))
+        .route("/status.html", get(Public, || async { "OK" }))
+        .wrapped(|router| {
+            router
+                .fallback(|| async { AdminError::not_found("this path of the admin REST v2") })
+                .method_not_allowed_fallback(|| async {
+                    AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
+                })
+                .layer(middleware::from_fn_with_state(Arc::clone(service), forwarding::forward))
+                .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         })
-        .layer(middleware::from_fn_with_state(Arc::clone(&service), forwarding::forward))
-        .layer(middleware::from_fn(detached::detached))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         // What is uploaded to these is read to its end, however long it is.
         .merge(unsupported::routes())
-        .with_state(service)
 }

@@ -2,48 +2,68 @@
 
 use std::sync::Arc;
 
-use axum::http::Method;
-use axum::response::NoContent;
-use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, NoContent, Response};
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
+use magnetar_common::bundles::BundleRange;
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Subscription};
+use super::routes::Need::{Consume, ConsumeAll, Lookup};
+use super::routes::{get, post};
 use super::subscription_changes::{self, Which};
 use super::targets::TOPICS_AT_A_TIME;
 use super::{Routes, Service, targets};
 use crate::broker::peers::topic_path;
 use crate::broker::{BrokerService, THIS_BROKER};
 use crate::namespace::Owner;
+use crate::namespace::topic_list;
 use crate::topic::Handle;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/namespaces/{tenant}/{namespace}/topics", get(list))
-        .route("/namespaces/{tenant}/{namespace}/clearBacklog", post(clear_backlogs))
-        .route("/namespaces/{tenant}/{namespace}/clearBacklog/{subscription}", post(clear_backlog))
-        .route("/namespaces/{tenant}/{namespace}/unsubscribe/{subscription}", post(unsubscribe))
+    Routes::new()
+        .route("/namespaces/{tenant}/{namespace}/topics", get(Lookup, list))
+        .route("/namespaces/{tenant}/{namespace}/clearBacklog", post(ConsumeAll, clear_backlogs))
+        .route("/namespaces/{tenant}/{namespace}/clearBacklog/{subscription}", post(Consume, clear_backlog))
+        .route("/namespaces/{tenant}/{namespace}/unsubscribe/{subscription}", post(Consume, unsubscribe))
 }
 
-async fn list(
-    service: Service,
-    Namespace(name): Namespace,
-    params: Params,
-) -> AdminResult<Json<Vec<String>>> {
-    targets::policies(&service, &name).await?;
-    let mode = params.get("mode").unwrap_or("PERSISTENT");
-    let mut topics = match mode {
-        "NON_PERSISTENT" => Vec::new(),
-        _ => targets::names(&service, &name, params.flag("includeSystemTopic")).await?,
+async fn list(service: Service, Namespace(name): Namespace, params: Params) -> AdminResult<Response> {
+    let domains: &[Domain] = match params.get("mode") {
+        Some("NON_PERSISTENT") => &[Domain::NonPersistent],
+        Some("ALL") => &[Domain::Persistent, Domain::NonPersistent],
+        _ => &[Domain::Persistent],
     };
-    match mode {
-        "NON_PERSISTENT" if params.flag(THIS_BROKER) => topics = service.own_non_persistent_topics(&name),
-        "NON_PERSISTENT" | "ALL" => topics.extend(service.non_persistent_topics(&name).await?),
-        _ => {}
-    }
-    Ok(Json(topics.iter().map(ToString::to_string).collect()))
+    listed(&service, &name, domains, &params, None).await
+}
+
+/// The names of the namespace's topics of these domains, or of those in one bundle.
+pub(super) async fn listed(
+    service: &BrokerService,
+    name: &NamespaceName,
+    domains: &[Domain],
+    params: &Params,
+    range: Option<BundleRange>,
+) -> AdminResult<Response> {
+    targets::policies(service, name).await?;
+    let passing = match domains.contains(&Domain::NonPersistent) {
+        true if params.flag(THIS_BROKER) => service.own_non_persistent_topics(name),
+        true => service.non_persistent_topics(name).await?,
+        false => Vec::new(),
+    };
+    let with_system = params.flag("includeSystemTopic");
+    let encode = move |stored: &[TopicName]| {
+        let topics =
+            stored.iter().filter(|topic| with_system || !topic_list::is_system(topic)).chain(&passing);
+        let topics = topics.filter(|topic| range.is_none_or(|range| range.contains(topic.bundle_hash())));
+        serde_json::to_vec(&topics.map(TopicName::as_str).collect::<Vec<_>>()).expect("texts are JSON")
+    };
+    let body = match domains.contains(&Domain::Persistent) {
+        true => service.list_topics(name, encode).await?,
+        false => encode(&[]).into(),
+    };
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 /// What is done to subscriptions all over a namespace.

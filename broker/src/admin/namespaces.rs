@@ -1,8 +1,7 @@
 //! `/namespaces`: namespaces listed, created, deleted.
 
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json};
 use magnetar_common::bundles::{BUNDLES_MAX, Bundles};
 use magnetar_common::topic_name::{Domain, NamespaceName};
 use serde_json::{Map, Value, json};
@@ -10,14 +9,19 @@ use serde_json::{Map, Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Namespace, Params};
 use super::policies::check_clusters;
-use super::{Routes, Service, targets};
+use super::routes::Need::TenantAdmin;
+use super::routes::get;
+use super::{Routes, Service, dead_letters, targets};
+use crate::access::{Caller, Permission};
 use crate::broker::BrokerService;
 use crate::namespace::Policies;
+use crate::policies::{DEAD_LETTER_POLICY, RESOURCE_GROUP};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/namespaces/{tenant}", get(list))
-        .route("/namespaces/{tenant}/{namespace}", get(read).put(create).post(create).delete(remove))
+    Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
+        "/namespaces/{tenant}/{namespace}",
+        get(TenantAdmin, read).put(TenantAdmin, create).post(TenantAdmin, create).delete(TenantAdmin, remove),
+    )
 }
 
 async fn list(service: Service, InPath(tenant): InPath<String>) -> AdminResult<Json<Vec<String>>> {
@@ -29,9 +33,21 @@ async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Json<
     Ok(Json(targets::policies(&service, &name).await?))
 }
 
-async fn create(service: Service, Namespace(name): Namespace, body: Body) -> AdminResult<NoContent> {
+async fn create(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Namespace(name): Namespace,
+    body: Body,
+) -> AdminResult<NoContent> {
     let policies = first_policies(&service, body.optional_json()?.unwrap_or_default())?;
     check_clusters(&service, &json!(policies.replication_clusters)).await?;
+    // What has a path of its own needs no less here.
+    if policies.others.contains_key(RESOURCE_GROUP) {
+        service.access.check(&caller, &Permission::Superuser).await?;
+    }
+    if let Some(policy) = policies.others.get(DEAD_LETTER_POLICY) {
+        dead_letters::check_target(&service, &caller, policy).await?;
+    }
     service.store.create_namespace(&name, &policies).await?;
     match &service.cluster {
         Some(cluster) => cluster.boundaries().reset(&name, &policies.bundles).await?,

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::http::Method;
 use axum::response::NoContent;
-use axum::routing::{get, post};
-use axum::{Extension, Json, Router};
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_common::topic_name::{Domain, TopicName};
+use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, Namespace, Params, Topic};
+use super::extract::{Body, Namespace, OfDomain, Params, Topic};
+use super::routes::Need::{Lookup, TenantAdmin};
+use super::routes::{get, post};
 use super::topics::check_source;
 use super::{Routes, Service, merged_stats, message_id, new_partitions, targets};
 use crate::broker::BrokerService;
@@ -20,13 +21,16 @@ use crate::namespace::PartitionedTopicMetadata;
 use crate::topic::{Handle, TopicError, TopicStats};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/{tenant}/{namespace}/partitioned", get(list))
-        .route("/{tenant}/{namespace}/{topic}/partitions", get(read).put(create).post(grow).delete(remove))
-        .route("/{tenant}/{namespace}/{topic}/createMissedPartitions", post(create_missed))
-        .route("/{tenant}/{namespace}/{topic}/partitioned-stats", get(stats))
-        .route("/{tenant}/{namespace}/{topic}/partitioned-internalStats", get(internal_stats))
-        .route("/{tenant}/{namespace}/{topic}/terminate/partitions", post(terminate))
+    Routes::new()
+        .route("/{tenant}/{namespace}/partitioned", get(Lookup, list))
+        .route(
+            "/{tenant}/{namespace}/{topic}/partitions",
+            get(Lookup, read).put(TenantAdmin, create).post(TenantAdmin, grow).delete(TenantAdmin, remove),
+        )
+        .route("/{tenant}/{namespace}/{topic}/createMissedPartitions", post(TenantAdmin, create_missed))
+        .route("/{tenant}/{namespace}/{topic}/partitioned-stats", get(Lookup, stats))
+        .route("/{tenant}/{namespace}/{topic}/partitioned-internalStats", get(Lookup, internal_stats))
+        .route("/{tenant}/{namespace}/{topic}/terminate/partitions", post(TenantAdmin, terminate))
 }
 
 /// Tools send a bare number, or an object with properties.
@@ -59,7 +63,7 @@ impl Partitions {
 
 async fn list(
     service: Service,
-    Extension(domain): Extension<Domain>,
+    OfDomain(domain): OfDomain,
     Namespace(name): Namespace,
 ) -> AdminResult<Json<Vec<String>>> {
     targets::policies(&service, &name).await?;

@@ -1,57 +1,48 @@
-//! Permissions of roles on namespaces and topics, stored as Pulsar stores them. They are not enforced: clients are not authenticated
-//! yet.
+//! Permissions of roles on namespaces and topics, stored as Pulsar stores them. `access` enforces them.
 
 use std::collections::BTreeSet;
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::{delete, get, post};
-use axum::{Json, Router};
 use magnetar_common::topic_name::NamespaceName;
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::error::AdminResult;
 use super::extract::{Body, Last, Namespace, Subscription, Topic};
 use super::policies::{change, object_at, property_of};
+use super::routes::Need::TenantAdmin;
+use super::routes::{delete, get, post};
 use super::{Routes, Service};
 use crate::broker::BrokerService;
+use crate::policies::{Action, GRANTS};
 
-const AUTH: &str = "auth_policies";
 const OF_NAMESPACE: &str = "namespace_auth";
 const OF_TOPICS: &str = "destination_auth";
 const OF_SUBSCRIPTIONS: &str = "subscription_auth_roles";
 
-/// What a role may be allowed, in Pulsar's words.
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Action {
-    Produce,
-    Consume,
-    Functions,
-    Sources,
-    Sinks,
-    Packages,
-}
-
 pub(super) fn of_namespaces() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/permissions";
-    Router::new()
-        .route(path, get(read_namespace))
-        .route(&format!("{path}/subscription"), get(read_subscriptions))
-        .route(&format!("{path}/subscription/{{subscription}}"), post(grant_subscription))
-        .route(&format!("{path}/{{role}}"), post(grant_namespace).delete(revoke_namespace))
+    Routes::new()
+        .route(path, get(TenantAdmin, read_namespace))
+        .route(&format!("{path}/subscription"), get(TenantAdmin, read_subscriptions))
+        .route(&format!("{path}/subscription/{{subscription}}"), post(TenantAdmin, grant_subscription))
+        .route(
+            &format!("{path}/{{role}}"),
+            post(TenantAdmin, grant_namespace).delete(TenantAdmin, revoke_namespace),
+        )
         // Pulsar's tools leave the middle part out here.
-        .route(&format!("{path}/{{subscription}}/{{role}}"), delete(revoke_subscription))
+        .route(&format!("{path}/{{subscription}}/{{role}}"), delete(TenantAdmin, revoke_subscription))
 }
 
 pub(super) fn of_topics() -> Routes {
-    Router::new()
-        .route("/{tenant}/{namespace}/{topic}/permissions", get(read_topic))
-        .route("/{tenant}/{namespace}/{topic}/permissions/{role}", post(grant_topic).delete(revoke_topic))
+    Routes::new().route("/{tenant}/{namespace}/{topic}/permissions", get(TenantAdmin, read_topic)).route(
+        "/{tenant}/{namespace}/{topic}/permissions/{role}",
+        post(TenantAdmin, grant_topic).delete(TenantAdmin, revoke_topic),
+    )
 }
 
 async fn auth(service: &BrokerService, name: &NamespaceName) -> AdminResult<Value> {
-    Ok(property_of(service, name, AUTH).await?.unwrap_or_default())
+    Ok(property_of(service, name, GRANTS).await?.unwrap_or_default())
 }
 
 fn or_empty(value: &Value) -> Json<Value> {
@@ -64,7 +55,7 @@ async fn edit(
     mut edit: impl FnMut(&mut Map<String, Value>) + Send,
 ) -> AdminResult<NoContent> {
     change(service, name, |record| {
-        let auth = object_at(record, AUTH);
+        let auth = object_at(record, GRANTS);
         for property in [OF_NAMESPACE, OF_TOPICS, OF_SUBSCRIPTIONS] {
             object_at(auth, property);
         }
@@ -135,12 +126,21 @@ async fn revoke_subscription(
     .await
 }
 
-/// The topic's own grants over those of its namespace.
+/// The topic's own grants together with those of its namespace.
 async fn read_topic(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let auth = auth(&service, topic.namespace()).await?;
     let Json(mut granted) = or_empty(&auth[OF_NAMESPACE]);
     if let (Some(all), Some(own)) = (granted.as_object_mut(), auth[OF_TOPICS][topic.as_str()].as_object()) {
-        all.extend(own.clone());
+        for (role, actions) in own {
+            let lists = [all.get(role), Some(actions)].into_iter().flatten().filter_map(Value::as_array);
+            let mut both: Vec<Value> = Vec::new();
+            for action in lists.flatten() {
+                if !both.contains(action) {
+                    both.push(action.clone());
+                }
+            }
+            all.insert(role.clone(), both.into());
+        }
     }
     Ok(Json(granted))
 }

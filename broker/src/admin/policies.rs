@@ -5,16 +5,18 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, NoContent, Response};
-use axum::routing::{delete, get, post, put};
-use axum::{Json, Router};
+use axum::{Extension, Json};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult, not_part};
 use super::extract::{Body, InPath, Last, Namespace, Params, Topic};
+use super::routes::Need::TenantAdmin;
+use super::routes::{delete, get, post, put};
 use super::unsupported;
-use super::{Routes, Service, targets};
+use super::{Routes, Service, dead_letters, targets};
+use crate::access::Caller;
 use crate::broker::BrokerService;
 use crate::namespace::{BY_CLUSTER, Policies, StoreError};
 use crate::policies::{Kind, POLICIES, Policy};
@@ -25,20 +27,32 @@ const BACKLOG_QUOTAS: &str = "backlog_quota_map";
 pub(super) fn of_namespaces() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}";
     below(path)
-        .route(&format!("{path}/property/{{key}}"), get(read_property).delete(remove_property))
-        .route(&format!("{path}/property/{{key}}/{{value}}"), put(set_property))
+        .route(
+            &format!("{path}/property/{{key}}"),
+            get(TenantAdmin, read_property).delete(TenantAdmin, remove_property),
+        )
+        .route(&format!("{path}/property/{{key}}/{{value}}"), put(TenantAdmin, set_property))
 }
 
 pub(super) fn of_topics() -> Routes {
     let path = "/{tenant}/{namespace}/{topic}";
-    below(path).route(&format!("{path}/policies"), delete(remove_all))
+    below(path).route(&format!("{path}/policies"), delete(TenantAdmin, remove_all))
 }
 
 fn below(path: &str) -> Routes {
-    Router::new()
-        .route(&format!("{path}/backlogQuotaMap"), get(backlog_quotas))
-        .route(&format!("{path}/backlogQuota"), post(set_backlog_quota).delete(remove_backlog_quota))
-        .route(&format!("{path}/{{policy}}"), get(read).post(write).put(write).delete(remove))
+    Routes::new()
+        .route(&format!("{path}/backlogQuotaMap"), get(TenantAdmin, backlog_quotas))
+        .route(
+            &format!("{path}/backlogQuota"),
+            post(TenantAdmin, set_backlog_quota).delete(TenantAdmin, remove_backlog_quota),
+        )
+        .route(
+            &format!("{path}/{{policy}}"),
+            get(TenantAdmin, read)
+                .post(TenantAdmin, write)
+                .put(TenantAdmin, write)
+                .delete(TenantAdmin, remove),
+        )
 }
 
 /// Whose policies a path is about.
@@ -164,6 +178,7 @@ async fn read(
 /// nothing.
 async fn write(
     service: Service,
+    Extension(caller): Extension<Caller>,
     level: Level,
     Last(path): Last<String>,
     params: Params,
@@ -186,6 +201,9 @@ async fn write(
     }
     if !value.is_null() && !kind.fits(&value) {
         return Err(AdminError::precondition(format!("{path} is set to {}", kind.description())));
+    }
+    if *kind == Kind::DeadLetters {
+        dead_letters::check_target(&service, &caller, &value).await?;
     }
     if *kind == Kind::Clusters {
         match &level {

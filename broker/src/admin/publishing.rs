@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use axum::routing::post;
-use axum::{Extension, Json, Router};
+use axum::Json;
 use bytes::Bytes;
-use magnetar_common::topic_name::{Domain, TopicName};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api::schema::Type;
 use magnetar_proto::pulsar::{api, entry};
 use serde::Deserialize;
@@ -16,21 +15,23 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Topic};
+use super::routes::Need::Publish;
+use super::routes::post;
 use super::schemas::{Posted, rule};
 use super::{Routes, Service, targets};
 use crate::broker::BrokerService;
 use crate::dispatch::key_hash;
 use crate::namespace::version_bytes;
+use crate::namespace::version_of;
+use crate::schemas::is_of_bytes;
 
 pub(super) fn routes() -> Routes {
     let topics = || {
-        Router::new()
-            .route("/{tenant}/{namespace}/{topic}", post(to_topic))
-            .route("/{tenant}/{namespace}/{topic}/partitions/{partition}", post(to_partition))
+        Routes::new()
+            .route("/{tenant}/{namespace}/{topic}", post(Publish, to_topic))
+            .route("/{tenant}/{namespace}/{topic}/partitions/{partition}", post(Publish, to_partition))
     };
-    Router::new()
-        .nest("/topics/persistent", topics().layer(Extension(Domain::Persistent)))
-        .nest("/topics/non-persistent", topics().layer(Extension(Domain::NonPersistent)))
+    Routes::new().nest("/topics/persistent", topics()).nest("/topics/non-persistent", topics())
 }
 
 /// The types that [`encode`] can write.
@@ -145,19 +146,37 @@ async fn schema(
             found.ok_or_else(|| AdminError::not_found(format!("schema {version} of topic {topic}")))?;
         return Ok((Some(version), record.schema.r#type()));
     }
-    let Some(text) = &batch.value_schema else { return Ok((None, Type::None)) };
+    let Some(text) = &batch.value_schema else { return without_schema(service, topic).await };
     let posted: Posted = serde_json::from_str(text)
         .map_err(|error| AdminError::bad_request(format!("valueSchema is no schema: {error}")))?;
     if posted.is_of_bytes() {
-        return Ok((None, Type::None));
+        return without_schema(service, topic).await;
     }
     let schema = posted.into_schema(topic)?;
     // Checked before the schema is added to the topic.
     if !WRITTEN.contains(&schema.r#type()) {
         return Err(unwritten(schema.r#type()));
     }
-    let version = service.schemas.add(topic, &schema, rule(service, topic).await?.strategy).await?;
+    let rule = rule(service, topic).await?;
+    let unknown = || {
+        AdminError::conflict("this schema is not known, and the namespace does not let clients add schemas")
+    };
+    let version = match rule.auto_update {
+        true => service.schemas.add(topic, &schema, rule.strategy).await?,
+        false => version_of(&service.schemas.all(topic).await?, &schema).ok_or_else(unknown)?,
+    };
     Ok((Some(version), schema.r#type()))
+}
+
+async fn without_schema(service: &BrokerService, topic: &TopicName) -> AdminResult<(Option<u64>, Type)> {
+    if rule(service, topic).await?.enforced
+        && service.schemas.latest(topic).await?.is_some_and(|(_, latest)| !is_of_bytes(&latest.schema))
+    {
+        return Err(AdminError::conflict(
+            "the topic has a schema and its namespace wants producers to have one",
+        ));
+    }
+    Ok((None, Type::None))
 }
 
 fn encode(of: Type, text: &str) -> AdminResult<Bytes> {

@@ -10,12 +10,29 @@ use axum::response::{IntoResponse, Response};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
 use super::error::AdminResult;
+use super::extract::OfDomain;
 use super::fan_out;
 use crate::broker::BrokerService;
 use crate::namespace::{Asked, Located, Owner};
 
 /// Calls that any broker answers for a partitioned topic as a whole: what follows the topic's name in the path.
 const OF_ALL: &[&str] = &["", "properties", "internal-info"];
+
+/// Where an answer sends its caller. Among its extensions, for `forwarding`.
+#[derive(Clone)]
+pub(super) struct Redirect {
+    pub(super) broker: Owner,
+    /// With the query.
+    pub(super) path: String,
+}
+
+impl Redirect {
+    /// `base` is one of the broker's addresses.
+    pub(super) fn at(self, base: &str) -> Response {
+        let location = format!("{}{}", base.trim_end_matches('/'), self.path);
+        (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)], Extension(self)).into_response()
+    }
+}
 
 /// 307 to the same path at another broker. With `authoritative` that one is to claim the bundle.
 pub(super) fn redirect(broker: &Owner, uri: &Uri, authoritative: bool) -> Response {
@@ -27,14 +44,13 @@ pub(super) fn redirect(broker: &Owner, uri: &Uri, authoritative: bool) -> Respon
         .filter(|pair| !pair.is_empty() && !pair.starts_with("authoritative="));
     let query = kept.chain(authoritative.then_some("authoritative=true")).collect::<Vec<_>>().join("&");
     let mark = if query.is_empty() { "" } else { "?" };
-    let location = format!("{}{path}{mark}{query}", broker.http_url.trim_end_matches('/'));
-    (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()
+    Redirect { broker: broker.clone(), path: format!("{path}{mark}{query}") }.at(&broker.http_url)
 }
 
 /// Before any handler of a topic's path: sends the call to the topic's owner. A partitioned topic has none; its partitions have.
 pub(super) async fn to_owner(
     State(service): State<Arc<BrokerService>>,
-    Extension(domain): Extension<Domain>,
+    OfDomain(domain): OfDomain,
     OriginalUri(uri): OriginalUri,
     request: Request,
     next: Next,
@@ -94,7 +110,11 @@ mod tests {
     use super::*;
 
     fn location(uri: &str, authoritative: bool) -> String {
-        let broker = Owner { broker_url: "pulsar://b:6650".into(), http_url: "http://b:8080".into() };
+        let broker = Owner {
+            broker_url: "pulsar://b:6650".into(),
+            http_url: "http://b:8080".into(),
+            ..Owner::default()
+        };
         let response = redirect(&broker, &uri.parse().expect("a URI"), authoritative);
         assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
         response.headers()[header::LOCATION].to_str().expect("text").to_owned()

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::response::{NoContent, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, check_part};
 use serde::{Deserialize, Serialize};
@@ -13,6 +12,8 @@ use serde_json::Value;
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Last, Namespace};
 use super::policies::{change, or_nothing, property_of};
+use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::{get, post};
 use super::{Routes, Service};
 use crate::broker::BrokerService;
 use crate::policies::RESOURCE_GROUP;
@@ -30,11 +31,17 @@ struct ResourceGroup {
 }
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/resourcegroups", get(list))
-        .route("/resourcegroups/{group}", get(read).put(write).post(write).delete(remove))
-        .route("/namespaces/{tenant}/{namespace}/resourcegroup", get(of_namespace).delete(leave))
-        .route("/namespaces/{tenant}/{namespace}/resourcegroup/{group}", post(join))
+    Routes::new()
+        .route("/resourcegroups", get(Superuser, list))
+        .route(
+            "/resourcegroups/{group}",
+            get(Superuser, read).put(Superuser, write).post(Superuser, write).delete(Superuser, remove),
+        )
+        .route(
+            "/namespaces/{tenant}/{namespace}/resourcegroup",
+            get(TenantAdmin, of_namespace).delete(Superuser, leave),
+        )
+        .route("/namespaces/{tenant}/{namespace}/resourcegroup/{group}", post(Superuser, join))
 }
 
 fn called(name: &str) -> String {

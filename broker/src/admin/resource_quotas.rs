@@ -1,23 +1,27 @@
 //! `/resource-quotas`: the load that operators expect of bundles. It counts when a bundle is assigned to a broker,
 //! before its load is known.
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Namespace};
+use super::routes::Need::Superuser;
+use super::routes::get;
 use super::{Routes, Service, targets};
 use crate::balance::ResourceQuota;
 use crate::broker::BrokerService;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/resource-quotas", get(read_default).post(write_default))
-        .route("/resource-quotas/{tenant}/{namespace}/{bundle}", get(read).post(write).delete(remove))
+    Routes::new()
+        .route("/resource-quotas", get(Superuser, read_default).post(Superuser, write_default))
+        .route(
+            "/resource-quotas/{tenant}/{namespace}/{bundle}",
+            get(Superuser, read).post(Superuser, write).delete(Superuser, remove),
+        )
 }
 
 async fn stored(service: &BrokerService, key: &str) -> AdminResult<Option<ResourceQuota>> {

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::Json;
 use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api;
@@ -12,6 +11,8 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Params, Topic};
+use super::routes::Need::{Lookup, Produce, TenantAdmin};
+use super::routes::{get, post};
 use super::{Routes, Service, targets};
 use crate::broker::BrokerService;
 use crate::namespace::{self, PolicyCache, SchemaRecord};
@@ -45,13 +46,16 @@ const TYPES: [&str; 23] = [
 ];
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/schemas/{tenant}/{namespace}/{topic}/schema", get(latest).post(add).delete(remove))
-        .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(version))
-        .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(all))
-        .route("/schemas/{tenant}/{namespace}/{topic}/metadata", get(metadata))
-        .route("/schemas/{tenant}/{namespace}/{topic}/version", post(version_of))
-        .route("/schemas/{tenant}/{namespace}/{topic}/compatibility", post(compatibility))
+    Routes::new()
+        .route(
+            "/schemas/{tenant}/{namespace}/{topic}/schema",
+            get(Lookup, latest).post(Produce, add).delete(TenantAdmin, remove),
+        )
+        .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(Lookup, version))
+        .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(Lookup, all))
+        .route("/schemas/{tenant}/{namespace}/{topic}/metadata", get(Lookup, metadata))
+        .route("/schemas/{tenant}/{namespace}/{topic}/version", post(Lookup, version_of))
+        .route("/schemas/{tenant}/{namespace}/{topic}/compatibility", post(TenantAdmin, compatibility))
 }
 
 /// A schema as tools send it. The text of a KEY_VALUE schema is a JSON object of both.

@@ -3,36 +3,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::{get, post, put};
-use axum::{Json, Router};
 use magnetar_common::topic_name::TopicName;
 
 use super::error::{AdminError, AdminResult, not_part};
 use super::extract::{Body, Last, Params, Subscription, Topic};
 use super::message_id::{MessageId, MessageIds, start_in_batch};
+use super::routes::Need::{Consume, ConsumeAll};
+use super::routes::{get, post, put};
 use super::subscription_changes::{self, Which};
 use super::{Routes, Service, backlog, entries, targets};
 use crate::broker::BrokerService;
 use crate::topic::{Handle, SeekTarget, StartPosition, TopicError, Why};
 
 pub(super) fn routes() -> Routes {
-    let of_subscription = Router::new()
-        .route("/", put(create).delete(remove))
-        .route("/skip_all", post(skip_all))
-        .route("/skip/{count}", post(skip))
-        .route("/skipByMessageIds", post(skip_ids))
-        .route("/resetcursor", post(reset_to_message))
-        .route("/resetcursor/{count}", post(reset_to_time))
-        .route("/expireMessages", post(expire_up_to))
-        .route("/expireMessages/{count}", post(expire))
-        .route("/properties", get(properties).put(describe))
-        .route("/analyzeBacklog", post(backlog::analyze))
-        .route("/replicatedSubscriptionStatus", get(is_replicated).post(set_replicated))
-        .route("/why", get(why));
-    Router::new()
-        .route("/{tenant}/{namespace}/{topic}/subscriptions", get(list))
-        .route("/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}", post(expire_all))
+    let of_subscription = Routes::new()
+        .route("/", put(Consume, create).delete(Consume, remove))
+        .route("/skip_all", post(Consume, skip_all))
+        .route("/skip/{count}", post(Consume, skip))
+        .route("/skipByMessageIds", post(Consume, skip_ids))
+        .route("/resetcursor", post(Consume, reset_to_message))
+        .route("/resetcursor/{count}", post(Consume, reset_to_time))
+        .route("/expireMessages", post(Consume, expire_up_to))
+        .route("/expireMessages/{count}", post(Consume, expire))
+        .route("/properties", get(Consume, properties).put(Consume, describe))
+        .route("/analyzeBacklog", post(Consume, backlog::analyze))
+        .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated))
+        .route("/why", get(Consume, why));
+    Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))
+        .route(
+            "/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}",
+            post(ConsumeAll, expire_all),
+        )
         .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", of_subscription)
 }
 

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::error::{AdminError, AdminResult};
 use crate::broker::BrokerService;
 use crate::broker::peers::topic_path;
-use crate::namespace::{LoadError, Owner, Policies, topic_list};
+use crate::namespace::{LoadError, Owner, Policies};
 use crate::topic::Handle;
 
 /// Topics that one call works on at the same time: enough to hide the latency of a ledger, few enough that a call over
@@ -109,17 +109,6 @@ pub(super) async fn delete_partitioned(
     // Before the record, without which a second try would find nothing to do.
     service.forget_topic(topic).await?;
     Ok(service.store.delete_partitioned(topic).await?)
-}
-
-/// Names of a namespace's persistent topics, partitions one by one whether used already or not; sorted.
-pub(super) async fn names(
-    service: &BrokerService,
-    namespace: &NamespaceName,
-    with_system_topics: bool,
-) -> AdminResult<Vec<TopicName>> {
-    let mut names = service.store.topics(namespace).await?;
-    names.retain(|topic| with_system_topics || !topic_list::is_system(topic));
-    Ok(names)
 }
 
 /// The topics of a namespace that are stored. A partition that was never used is not; working on it would create it.

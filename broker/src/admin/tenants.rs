@@ -1,18 +1,20 @@
 //! `/tenants`: tenants, with their administrators and clusters.
 
+use axum::Json;
 use axum::response::NoContent;
-use axum::routing::get;
-use axum::{Json, Router};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Params};
+use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::get;
 use super::{Routes, Service, namespaces};
 use crate::namespace::TenantInfo;
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/tenants", get(list))
-        .route("/tenants/{tenant}", get(read).put(create).post(update).delete(remove))
+    Routes::new().route("/tenants", get(Superuser, list)).route(
+        "/tenants/{tenant}",
+        get(TenantAdmin, read).put(Superuser, create).post(Superuser, update).delete(Superuser, remove),
+    )
 }
 
 async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {

@@ -1,5 +1,6 @@
 //! The router over a bound listener, with records in memory and no topic that can be loaded.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -40,18 +41,23 @@ impl Answer {
 }
 
 impl Admin {
-    async fn start() -> Self {
+    async fn service() -> Arc<BrokerService> {
         let metadata: SharedMetadata = Arc::new(MemoryStore::new());
         let config = BrokerConfig::default();
         let cluster = config.cluster.clone();
         bootstrap(&metadata, &cluster, &ClusterData::default(), 4).await.expect("first records");
-        let owner =
-            Owner { broker_url: "pulsar://localhost:6650".into(), http_url: "http://localhost:8080".into() };
-        let service =
-            BrokerService::alone(config, metadata, Environment::system(), owner, Arc::new(NoTopics));
+        let owner = Owner {
+            broker_url: "pulsar://localhost:6650".into(),
+            http_url: "http://localhost:8080".into(),
+            ..Owner::default()
+        };
+        Arc::new(BrokerService::alone(config, metadata, Environment::system(), owner, Arc::new(NoTopics)))
+    }
+
+    async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        tokio::spawn(axum::serve(listener, super::router(Arc::new(service))).into_future());
+        tokio::spawn(axum::serve(listener, super::router(Self::service().await)).into_future());
         Self { address }
     }
 
@@ -459,4 +465,25 @@ async fn what_is_not_part_of_magnetar_says_so_however_much_is_sent() {
     assert_eq!(admin.status("POST", clusters, json!(["standalone", "other"])).await, 501);
     assert_eq!(admin.status("POST", clusters, json!(["nowhere"])).await, 412);
     assert_eq!(admin.status("POST", clusters, json!(["standalone"])).await, 204);
+}
+
+/// The table says who may call what, and `tests/access` tries each of its cells on a running process.
+#[tokio::test]
+async fn every_route_has_its_row_in_the_table_of_access() {
+    let mut rows = BTreeSet::new();
+    for row in include_str!("../../../tests/access/routes.txt").lines().filter(|line| !line.starts_with('#'))
+    {
+        let [_, methods, path] = row.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{row}") };
+        for domain in ["persistent/", "non-persistent/"] {
+            rows.extend(
+                methods.split(',').map(|method| format!("{method} {}", path.replace("{domain}/", domain))),
+            );
+        }
+    }
+    let (_, needs) = super::all_routes(&Admin::service().await).into_parts();
+    let routes = needs
+        .iter()
+        .flat_map(|(path, needs)| needs.iter().map(move |(method, _)| format!("{method} {path}")));
+    let differing = &rows ^ &routes.collect();
+    assert!(differing.is_empty(), "routes without a row, or rows without a route: {differing:#?}");
 }

@@ -2,69 +2,64 @@
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::http::StatusCode;
-use axum::response::NoContent;
-use axum::routing::{delete, get, post, put};
-use axum::{Json, Router};
+use axum::response::{NoContent, Response};
 use magnetar_common::bundles::{BundleRange, InvalidRange};
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto::bookkeeper::paths::ledger_path;
 use magnetar_proto::ids::LedgerId;
 use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult, not_part};
-use super::extract::{Body, Last, Namespace, Params, Topic};
+use super::extract::{Body, Last, Namespace, OfDomain, Params, Topic};
+use super::namespace_topics::listed;
+use super::routes::Need::{Consume, List, Lookup, TenantAdmin};
+use super::routes::{delete, get, post, put};
 use super::{Routes, Service, internal_info, message_id, targets};
 use crate::broker::BrokerService;
 use crate::namespace::StoreError;
 use crate::topic::{CompactionStatus, TopicStats, Why};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/{tenant}/{namespace}", get(list))
-        .route("/{tenant}/{namespace}/{topic}", get(list_in_bundle).put(create).delete(remove))
-        .route("/{tenant}/{namespace}/{topic}/stats", get(stats))
-        .route("/{tenant}/{namespace}/{topic}/internalStats", get(internal_stats))
-        .route("/{tenant}/{namespace}/{topic}/internal-info", get(internal_info::read))
-        .route("/{tenant}/{namespace}/{topic}/offload", get(offload_status).put(offload))
-        .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(last_message_id))
-        .route("/{tenant}/{namespace}/{topic}/unload", put(unload))
-        .route("/{tenant}/{namespace}/{topic}/terminate", post(terminate))
-        .route("/{tenant}/{namespace}/{topic}/why", get(why))
-        .route("/{tenant}/{namespace}/{topic}/truncate", delete(truncate))
-        .route("/{tenant}/{namespace}/{topic}/trim", post(trim))
-        .route("/{tenant}/{namespace}/{topic}/compaction", get(compaction_status).put(compact))
+    Routes::new()
+        .route("/{tenant}/{namespace}", get(List, list))
+        .route(
+            "/{tenant}/{namespace}/{topic}",
+            get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove),
+        )
+        .route("/{tenant}/{namespace}/{topic}/stats", get(Lookup, stats))
+        .route("/{tenant}/{namespace}/{topic}/internalStats", get(Lookup, internal_stats))
+        .route("/{tenant}/{namespace}/{topic}/internal-info", get(Lookup, internal_info::read))
+        .route(
+            "/{tenant}/{namespace}/{topic}/offload",
+            get(TenantAdmin, offload_status).put(TenantAdmin, offload),
+        )
+        .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(Consume, last_message_id))
+        .route("/{tenant}/{namespace}/{topic}/unload", put(TenantAdmin, unload))
+        .route("/{tenant}/{namespace}/{topic}/terminate", post(TenantAdmin, terminate))
+        .route("/{tenant}/{namespace}/{topic}/why", get(Lookup, why))
+        .route("/{tenant}/{namespace}/{topic}/truncate", delete(TenantAdmin, truncate))
+        .route("/{tenant}/{namespace}/{topic}/trim", post(TenantAdmin, trim))
+        .route(
+            "/{tenant}/{namespace}/{topic}/compaction",
+            get(TenantAdmin, compaction_status).put(TenantAdmin, compact),
+        )
         .route(
             "/{tenant}/{namespace}/{topic}/properties",
-            get(properties).put(set_properties).delete(remove_property),
+            get(Lookup, properties).put(TenantAdmin, set_properties).delete(TenantAdmin, remove_property),
         )
 }
 
 async fn list(
     service: Service,
-    domain: axum::Extension<Domain>,
+    OfDomain(domain): OfDomain,
     Namespace(name): Namespace,
     params: Params,
-) -> AdminResult<Json<Vec<String>>> {
+) -> AdminResult<Response> {
     let range = params.get("bundle").map(bundle).transpose()?;
-    of_namespace(&service, domain.0, &name, &params, range).await
-}
-
-async fn of_namespace(
-    service: &BrokerService,
-    domain: Domain,
-    name: &NamespaceName,
-    params: &Params,
-    range: Option<BundleRange>,
-) -> AdminResult<Json<Vec<String>>> {
-    targets::policies(service, name).await?;
-    let mut topics = match domain {
-        Domain::NonPersistent => service.non_persistent_topics(name).await?,
-        Domain::Persistent => targets::names(service, name, params.flag("includeSystemTopic")).await?,
-    };
-    topics.retain(|topic| range.is_none_or(|range| range.contains(topic.bundle_hash())));
-    Ok(Json(names(topics)))
+    listed(&service, &name, &[domain], &params, range).await
 }
 
 fn bundle(text: &str) -> AdminResult<BundleRange> {
@@ -74,14 +69,14 @@ fn bundle(text: &str) -> AdminResult<BundleRange> {
 /// The last part of the path is a range of hashes here.
 async fn list_in_bundle(
     service: Service,
-    domain: axum::Extension<Domain>,
+    OfDomain(domain): OfDomain,
     Namespace(name): Namespace,
     Last(topic): Last<String>,
     params: Params,
-) -> AdminResult<Json<Vec<String>>> {
+) -> AdminResult<Response> {
     let no_bundle = format!("{topic} is no bundle; to look at a topic use …/stats");
     let range = bundle(&topic).map_err(|_| AdminError::new(StatusCode::METHOD_NOT_ALLOWED, no_bundle))?;
-    of_namespace(&service, domain.0, &name, &params, Some(range)).await
+    listed(&service, &name, &[domain], &params, Some(range)).await
 }
 
 async fn offload_status(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
@@ -92,10 +87,6 @@ async fn offload_status(service: Service, Topic(topic): Topic) -> AdminResult<Js
 async fn offload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
     targets::load(&service, &topic).await?;
     Err(not_part("the offloading of ledgers"))
-}
-
-fn names(topics: Vec<TopicName>) -> Vec<String> {
-    topics.iter().map(ToString::to_string).collect()
 }
 
 /// The body may carry the topic's properties.

@@ -1,14 +1,14 @@
 //! Parts of Pulsar that Magnetar does not have. A call about one is answered with a sentence, never with a cut connection.
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::OriginalUri;
 use axum::http::StatusCode;
-use axum::routing::any;
 use futures::StreamExt;
 
 use super::Routes;
 use super::error::AdminError;
+use super::routes::Need::Login;
+use super::routes::get;
 
 /// First parts of paths, with what they are about.
 const PATHS: [(&str, &str); 14] = [
@@ -58,7 +58,13 @@ pub(super) fn routes() -> Routes {
             AdminError::new(StatusCode::NOT_IMPLEMENTED, format!("{what} not part of Magnetar"))
         }
     };
-    PATHS.iter().fold(Router::new(), |routes, (path, what)| {
-        routes.route(path, any(refuse(what))).route(&format!("{path}/{{*rest}}"), any(refuse(what)))
+    let any = |what| {
+        get(Login, refuse(what))
+            .put(Login, refuse(what))
+            .post(Login, refuse(what))
+            .delete(Login, refuse(what))
+    };
+    PATHS.iter().fold(Routes::new(), |routes, (path, what)| {
+        routes.route(path, any(what)).route(&format!("{path}/{{*rest}}"), any(what))
     })
 }

@@ -1,16 +1,17 @@
 //! What Pulsar's Java client still asks of the first version of this REST, in which namespaces were in clusters.
 
-use axum::routing::get;
-use axum::{Json, Router};
+use axum::Json;
 
 use super::error::AdminResult;
 use super::extract::InPath;
+use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::get;
 use super::{Routes, Service, anti_affinity};
 
 pub(super) fn routes() -> Routes {
-    Router::new()
-        .route("/admin/namespaces/{cluster}/antiAffinity/{group}", get(anti_affinity::members))
-        .route("/admin/namespaces/{tenant}/{cluster}", get(of_cluster))
+    Routes::new()
+        .route("/admin/namespaces/{cluster}/antiAffinity/{group}", get(Superuser, anti_affinity::members))
+        .route("/admin/namespaces/{tenant}/{cluster}", get(TenantAdmin, of_cluster))
 }
 
 /// There are no such namespaces here.

@@ -31,6 +31,10 @@ pub struct BrokerRecord {
     pub broker_id: String,
     pub web_service_url: String,
     pub pulsar_service_url: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub web_service_url_tls: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pulsar_service_url_tls: Option<String>,
     pub advertised_listeners: BTreeMap<String, Listener>,
     pub persistent_topics_enabled: bool,
     pub broker_version_string: String,
@@ -96,6 +100,8 @@ impl BrokerRecord {
             broker_id: self.broker_id.clone(),
             web_service_url: self.web_service_url.clone(),
             pulsar_service_url: self.pulsar_service_url.clone(),
+            web_service_url_tls: self.web_service_url_tls.clone(),
+            pulsar_service_url_tls: self.pulsar_service_url_tls.clone(),
             advertised_listeners: self.advertised_listeners.clone(),
             ..told.clone()
         }

@@ -8,8 +8,8 @@ use magnetar_common::topic_name::{Domain, TopicName};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::BrokerService;
-use crate::namespace::{LoadError, StoreError, is_heartbeat, topic_list};
-use crate::policies::Keeps;
+use crate::namespace::{LoadError, Policies, StoreError, is_heartbeat, topic_list};
+use crate::policies::{GRANTS, Keeps};
 use crate::schemas::is_of_bytes;
 use crate::trouble::Trouble;
 
@@ -46,7 +46,7 @@ impl BrokerService {
         {
             return Ok(false);
         }
-        let Some(forgotten) = self.topics.delete_inactive(topic, before, self.forget_topic(topic)).await?
+        let Some(forgotten) = self.topics.delete_inactive(topic, before, self.forget_settings(topic)).await?
         else {
             return Ok(false);
         };
@@ -55,9 +55,29 @@ impl BrokerService {
         Ok(true)
     }
 
+    /// Deletes what is left of a topic that was deleted on demand. One that went for want of use keeps its grants: its next use creates it.
+    pub(crate) async fn forget_topic(&self, topic: &TopicName) -> Result<(), StoreError> {
+        let revoke = |policies: &mut Policies| {
+            policies
+                .others
+                .get_mut(GRANTS)?
+                .get_mut("destination_auth")?
+                .as_object_mut()?
+                .remove(topic.as_str())
+        };
+        if self.store.namespace(topic.namespace()).await?.as_mut().and_then(revoke).is_some() {
+            let change = |policies: &mut Policies| {
+                revoke(policies);
+                Ok(())
+            };
+            self.store.update_namespace(topic.namespace(), change).await?;
+        }
+        self.forget_settings(topic).await
+    }
+
     /// Deletes policies and schemas of a deleted topic: the next one of that name must not have them. Partitions share those of
     /// their partitioned topic.
-    pub(crate) async fn forget_topic(&self, topic: &TopicName) -> Result<(), StoreError> {
+    async fn forget_settings(&self, topic: &TopicName) -> Result<(), StoreError> {
         if topic.partition().is_some() {
             return Ok(());
         }

@@ -97,7 +97,7 @@ impl BrokerService {
         let summary = summarize_entry(&entry).map_err(|error| error.to_string())?;
         let handle = self.topics.get_or_load_for(topic, true, Purpose::Publish).await;
         let handle = handle.map_err(|error| error.to_string())?;
-        let ticket = self.publish_budget.acquire(entry.len() + PUBLISH_COST_BYTES).await;
+        let ticket = self.budget_for(&handle).acquire(entry.len() + PUBLISH_COST_BYTES).await;
         let mut connection = InProcess::new(handle, self.connections.next_id());
         let key = enter(&connection, subscription).await.map_err(|error| error.to_string())?;
         connection.topic().publish(Publish {

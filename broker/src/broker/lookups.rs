@@ -7,7 +7,7 @@ use magnetar_common::topic_name::{TopicName, encode};
 use serde_json::Value;
 
 use super::BrokerService;
-use crate::namespace::{Asked, ClusterData, LOOKUPS, Located, Owner, StoreError};
+use crate::namespace::{Asked, LOOKUPS, Located, Owner, StoreError};
 
 /// As in Pulsar.
 const LOOKUPS_MAX: usize = 50_000;
@@ -49,10 +49,10 @@ impl BrokerService {
         Ok(peers.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect())
     }
 
-    /// `pulsar://host:port` of the broker that serves a topic, once one does; `None` if none can now.
-    pub(crate) async fn serving(&self, topic: &TopicName) -> Option<String> {
+    /// The broker that serves a topic, once one does; `None` if none can now.
+    pub(crate) async fn serving(&self, topic: &TopicName) -> Option<Owner> {
         let (broker, authoritative) = match self.ownership.locate(topic, Asked::default()).await.ok()? {
-            Located::Serves(broker) => return Some(broker.broker_url),
+            Located::Serves(broker) => return Some(broker),
             Located::Ask { broker, authoritative } => (broker, authoritative),
         };
         // The broker that is to have the bundle claims it when it is asked, as by a client.
@@ -61,7 +61,13 @@ impl BrokerService {
         let path = format!("/lookup/v2/topic/{domain}/{namespace}/{local}?authoritative={authoritative}");
         let answer = self.call_broker(&broker, Method::GET, &path, "").await.ok()?;
         let found: Value = serde_json::from_slice(&answer.body).ok()?;
-        found["brokerUrl"].as_str().map(str::to_owned)
+        let url = |name: &str| found[name].as_str().filter(|url| !url.is_empty()).map(str::to_owned);
+        Some(Owner {
+            broker_url: url("brokerUrl")?,
+            http_url: url("httpUrl")?,
+            broker_url_tls: url("brokerUrlTls"),
+            http_url_tls: url("httpUrlTls"),
+        })
     }
 
     /// A namespace that names other clusters and not this one is served by the first of them that is a peer.
@@ -73,8 +79,13 @@ impl BrokerService {
         let peers = self.peers().await?;
         let Some(peer) = clusters.iter().find(|name| peers.contains(name)) else { return Ok(None) };
         let record = self.store.cluster(peer).await?;
-        Ok(record.and_then(|ClusterData { broker_service_url, service_url, .. }| {
-            Some(Owner { broker_url: broker_service_url?, http_url: service_url? })
+        Ok(record.and_then(|cluster| {
+            Some(Owner {
+                broker_url: cluster.broker_service_url?,
+                http_url: cluster.service_url?,
+                broker_url_tls: cluster.broker_service_url_tls,
+                http_url_tls: cluster.service_url_tls,
+            })
         }))
     }
 }

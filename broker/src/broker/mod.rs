@@ -3,9 +3,11 @@
 //! Every front (`protocol`, `admin`, `metrics`) works on one [`BrokerService`], which `service` puts together. It must never know
 //! of a front's commands or requests.
 
+mod budgets;
 mod connections;
 mod deletion;
 mod entry_store;
+mod listings;
 mod lookups;
 mod non_persistent;
 pub mod peers;
@@ -17,17 +19,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
+use magnetar_common::identity::Authenticator;
 use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::tls::TlsClient;
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
 
 pub use connections::{Connection, Connections};
 pub(crate) use deletion::delete_unused;
 pub(crate) use entry_store::EntryStore;
+pub(crate) use listings::ListError;
 pub(crate) use non_persistent::THIS_BROKER;
 pub(crate) use unloaded::Figures;
 pub use unloaded::Unloaded;
 
+use crate::access::Access;
 use crate::balance::{Parts, Shares};
 use crate::config::BrokerConfig;
 use crate::namespace::{
@@ -51,16 +57,20 @@ pub struct BrokerService {
     pub ownership: Arc<dyn Ownership>,
     /// This broker's part in a cluster; `None` where it is the only one.
     pub cluster: Option<Arc<Cluster>>,
+    pub access: Access,
     /// For calls to other brokers.
+    pub peers: peers::PeerClient,
     pub environment: Environment,
     /// The addresses that clients and tools are told.
     pub advertised: Owner,
     pub connections: Connections,
     lookups: lookups::Lookups,
+    listings: listings::Listings,
     /// For the leader: which broker has which part of resource groups' rates.
     shares: Mutex<Shares>,
-    /// Bytes of messages received and not yet durable, over all connections.
+    /// Bytes of messages received and not yet durable, over all topics without a rate.
     pub publish_budget: ByteBudget,
+    limited_budgets: budgets::LimitedBudgets,
     pub metadata: SharedMetadata,
     pub clock: SharedClock,
     pub random: SharedRandom,
@@ -76,6 +86,8 @@ impl BrokerService {
         advertised: Owner,
         loader: Arc<dyn LoadTopic>,
         cluster: Option<Arc<Cluster>>,
+        authenticator: Option<Authenticator>,
+        peer_tls: Option<TlsClient>,
     ) -> Self {
         let ownership: Arc<dyn Ownership> = match &cluster {
             Some(cluster) => Arc::clone(cluster) as Arc<dyn Ownership>,
@@ -84,7 +96,15 @@ impl BrokerService {
         let store = policies.store().clone();
         let auto_create =
             AutoCreate { topics: config.auto_create_topics, partitions_max: config.max_partitions };
+        let tls_required = config.tls.as_ref().is_some_and(|tls| tls.required);
         BrokerService {
+            access: Access::new(authenticator, tls_required, (*policies).clone()),
+            peers: peers::PeerClient {
+                environment: environment.clone(),
+                tls: peer_tls.map(Arc::new),
+                credentials: config.peer_credentials.clone(),
+            },
+            listings: Default::default(),
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock)),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),
             unloaded: Arc::default(),
@@ -98,6 +118,7 @@ impl BrokerService {
             connections: Connections::default(),
             lookups: Default::default(),
             shares: Default::default(),
+            limited_budgets: Default::default(),
             publish_budget: ByteBudget::new(config.publish_buffer_bytes),
             metadata,
             clock: environment.clock,
@@ -116,7 +137,7 @@ impl BrokerService {
         loader: Arc<dyn LoadTopic>,
     ) -> Self {
         let policies = Arc::new(PolicyCache::new(policy_store(&config, &metadata)));
-        Self::new(config, metadata, policies, environment, advertised, loader, None)
+        Self::new(config, metadata, policies, environment, advertised, loader, None, None, None)
     }
 
     /// Whether a first consumer creates its subscription.

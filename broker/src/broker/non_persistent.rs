@@ -8,7 +8,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use super::BrokerService;
-use super::peers::{self, Unreachable};
+use super::peers::Unreachable;
 use crate::balance::BrokerRecord;
 
 /// For one broker's answer.
@@ -57,8 +57,9 @@ impl BrokerService {
         namespace: &NamespaceName,
     ) -> Result<Vec<TopicName>, Unreachable> {
         let path = format!("/admin/v2/namespaces/{namespace}/topics?mode=NON_PERSISTENT&{THIS_BROKER}=true");
+        let addresses = broker.addresses();
         let answer = tokio::select! {
-            answer = peers::call(&self.environment, &broker.web_service_url, Method::GET, &path, "") => answer,
+            answer = self.peers.call(&addresses, Method::GET, &path, "") => answer,
             () = self.clock.sleep(ANSWER_MAX) => Err(io::ErrorKind::TimedOut.into()),
         };
         let names = match answer {

@@ -9,11 +9,9 @@ mod lines;
 
 use crate::broker::BrokerService;
 use crate::topic::{Handle, TopicStats};
-use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::get;
+use axum::response::{IntoResponse, Response};
 use families::Families;
 use futures::stream::{self, StreamExt};
 pub(crate) use lines::parse_line;
@@ -30,13 +28,7 @@ const CONCURRENT: usize = 64;
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) fn routes() -> Router<Arc<BrokerService>> {
-    Router::new()
-        .route("/metrics", get(|| async { Redirect::temporary("/metrics/") }))
-        .route("/metrics/", get(scrape))
-}
-
-async fn scrape(State(service): State<Arc<BrokerService>>) -> Response {
+pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Response {
     match exposition(&service).await {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),

@@ -168,9 +168,6 @@ fn join(policies: &mut Policies, property: String, value: Value) {
     }
 }
 
-/// The settings as they were read after so many changes.
-pub(super) type Remembered = Option<(u64, Arc<BrokerSettings>)>;
-
 impl NamespaceStore {
     /// The settings as stored now, or as they were read since the last change.
     pub async fn broker_settings(&self) -> Result<Arc<BrokerSettings>, StoreError> {

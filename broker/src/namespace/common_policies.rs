@@ -1,6 +1,8 @@
 //! The policies that all topics of a namespace share, read from its records.
 
-use futures::future::try_join;
+use std::sync::{Arc, PoisonError};
+
+use futures::future::{try_join_all, try_join3};
 use magnetar_common::layout;
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_ledger::placement::Isolation;
@@ -9,24 +11,26 @@ use serde_json::{Map, Value};
 use super::error::StoreError;
 use super::policies::BY_CLUSTER;
 use super::store::NamespaceStore;
-use crate::policies::{RESOURCE_GROUP, ResourceGroup, TopicPolicies};
+use crate::policies::{Ceilings, Grants, RESOURCE_GROUP, ResourceGroup, TopicPolicies};
 use crate::schemas::{Rule, Strategy};
 
 /// The policies that all topics of a namespace share.
 pub(super) struct CommonPolicies {
     policies: Map<String, Value>,
     isolation: Isolation,
-    resource_group: Option<ResourceGroup>,
+    resource_groups: Vec<ResourceGroup>,
+    ceilings: Ceilings,
+    pub(super) grants: Arc<Grants>,
 }
 
 impl CommonPolicies {
     /// What holds for the topic with these policies of its own.
     pub(super) fn with(&self, own: &Map<String, Value>) -> TopicPolicies {
-        TopicPolicies {
+        self.ceilings.cap(TopicPolicies {
             isolation: self.isolation.clone(),
-            resource_group: self.resource_group.clone(),
+            resource_groups: self.resource_groups.clone(),
             ..TopicPolicies::new(&self.policies, own)
-        }
+        })
     }
 
     pub(super) fn clusters(&self) -> Vec<String> {
@@ -55,8 +59,12 @@ impl NamespaceStore {
         &self,
         namespace: &NamespaceName,
     ) -> Result<CommonPolicies, StoreError> {
-        let (policies, group) =
-            try_join(self.policies_in_force(namespace), self.bookie_affinity(namespace)).await?;
+        let (tenant, policies, group) = try_join3(
+            self.tenant(namespace.tenant()),
+            self.policies_in_force(namespace),
+            self.bookie_affinity(namespace),
+        )
+        .await?;
         let mut policies = match policies {
             Some(policies) => as_object(serde_json::to_value(policies)),
             None => Map::new(),
@@ -65,14 +73,53 @@ impl NamespaceStore {
         let group = group.unwrap_or_default();
         let named = |names: &Option<String>| names.clone().unwrap_or_default();
         let isolation = Isolation::named(&named(&group.primary), &named(&group.secondary));
-        let resource_group = match policies.get(RESOURCE_GROUP).and_then(Value::as_str) {
-            Some(name) => {
-                let record = self.setting(&layout::resource_group(name)).await?;
-                record.map(|record: Value| ResourceGroup::new(name.to_owned(), &record))
-            }
-            None => None,
+        let groups = self.resource_groups(namespace.tenant(), policies.get(RESOURCE_GROUP)).await?;
+        let ceilings = Ceilings::new(groups.iter().map(|(_, record)| record));
+        let resource_groups =
+            groups.into_iter().map(|(name, record)| ResourceGroup::new(name, &record)).collect();
+        let grants = Arc::new(Grants::new(&policies, tenant.unwrap_or_default().admin_roles));
+        Ok(CommonPolicies { policies, isolation, resource_groups, ceilings, grants })
+    }
+
+    /// The ceilings for a tenant, or for its namespace that names the group `joined`.
+    pub(super) async fn ceilings(
+        &self,
+        tenant: &str,
+        joined: Option<&Value>,
+    ) -> Result<Ceilings, StoreError> {
+        Ok(Ceilings::new(self.resource_groups(tenant, joined).await?.iter().map(|(_, record)| record)))
+    }
+
+    /// The groups that exist of `cluster:NAME`, `tenant:NAME` and the one that a namespace has joined.
+    async fn resource_groups(
+        &self,
+        tenant: &str,
+        joined: Option<&Value>,
+    ) -> Result<Vec<(String, Value)>, StoreError> {
+        let chain =
+            [format!("cluster:{}", self.own_cluster().unwrap_or_default()), format!("tenant:{tenant}")];
+        let existing = self.resource_group_names().await?;
+        let names = existing
+            .iter()
+            .filter(|name| chain.contains(name) || joined.is_some_and(|joined| joined == *name));
+        let names: Vec<String> = names.cloned().collect();
+        let read = |name: String| async move {
+            let record: Option<Value> = self.setting(&layout::resource_group(&name)).await?;
+            Ok::<_, StoreError>(record.map(|record| (name, record)))
         };
-        Ok(CommonPolicies { policies, isolation, resource_group })
+        Ok(try_join_all(names.into_iter().map(read)).await?.into_iter().flatten().collect())
+    }
+
+    /// As read since the last change: every new topic asks, and mostly there are none.
+    async fn resource_group_names(&self) -> Result<Arc<[String]>, StoreError> {
+        let remembered = || self.group_names.lock().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.policy_changes().count();
+        if let Some((_, names)) = remembered().clone().filter(|(at, _)| *at == changes) {
+            return Ok(names);
+        }
+        let names: Arc<[String]> = self.settings(layout::RESOURCE_GROUPS).await?.into();
+        *remembered() = Some((changes, Arc::clone(&names)));
+        Ok(names)
     }
 }
 

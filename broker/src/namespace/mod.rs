@@ -29,6 +29,7 @@ mod topic_feed;
 pub mod topic_list;
 mod topic_policies;
 mod topic_watch;
+mod written;
 
 pub use bookie_affinity::BookieAffinityGroup;
 pub use bootstrap::bootstrap;
@@ -55,3 +56,4 @@ pub use store::NamespaceStore;
 pub use topic_feed::{TopicFeed, TopicFeeds};
 pub use topic_policies::{TOPIC_POLICIES, topic_policies_key};
 pub use topic_watch::{TopicChange, TopicWatch};
+pub use written::{Written, recording};

@@ -16,7 +16,7 @@ use super::common_policies::CommonPolicies;
 use super::error::StoreError;
 use super::records::PolicyChanges;
 use super::store::NamespaceStore;
-use crate::policies::{PolicyError, PolicySource, TopicPolicies};
+use crate::policies::{Grants, PolicyError, PolicySource, TopicPolicies};
 use crate::schemas::Rule;
 
 /// Namespaces, and topics, in the cache: as many as may be handed over at once, at a few KiB each.
@@ -58,6 +58,11 @@ impl PolicyCache {
     /// The clusters that serve a namespace, as far as it names any.
     pub async fn clusters(&self, namespace: &NamespaceName) -> Result<Vec<String>, StoreError> {
         Ok(self.common(namespace).await?.clusters())
+    }
+
+    /// Who may do what in a namespace. One that does not exist has only its tenant's administrators.
+    pub async fn grants(&self, namespace: &NamespaceName) -> Result<Arc<Grants>, StoreError> {
+        Ok(Arc::clone(&self.common(namespace).await?.grants))
     }
 
     /// Where they are read from.

@@ -192,8 +192,11 @@ mod tests {
     async fn a_change_counts_although_an_earlier_one_cannot_be_told() {
         let metadata: SharedMetadata = Arc::new(MemoryStore::new());
         let topic: TopicName = "persistent://public/default/t".parse().expect("a name");
-        let nowhere =
-            Owner { broker_url: "pulsar://localhost:1".into(), http_url: "http://localhost:2".into() };
+        let nowhere = Owner {
+            broker_url: "pulsar://localhost:1".into(),
+            http_url: "http://localhost:2".into(),
+            ..Owner::default()
+        };
         let auto_create = AutoCreate { topics: true, partitions_max: 1 };
         let put = async |key: String| {
             metadata.put(&key, Bytes::from_static(b"{}"), Expect::Any).await.expect("a put");

@@ -1,14 +1,13 @@
 //! JSON records in the metadata store: typed reads and compare-and-set writes.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use bytes::Bytes;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 
 use super::error::StoreError;
+use super::written;
 
 /// A record is changed by people and by first use, never in a hot loop: losing the race this often in a row means
 /// that something is wrong.
@@ -23,17 +22,23 @@ pub(super) struct Records {
 /// How often policies may have changed: by this broker, which notes it when it has written any, or by others, which the
 /// watch on the records notes. Clones count together.
 #[derive(Clone, Debug, Default)]
-pub struct PolicyChanges(Arc<AtomicU64>);
+pub struct PolicyChanges(watch::Sender<u64>);
 
 impl PolicyChanges {
     /// What is read after this call is valid until the number changes.
     pub fn count(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
+        *self.0.borrow()
     }
 
     /// Policies may have changed.
     pub fn note(&self) {
-        self.0.fetch_add(1, Ordering::SeqCst);
+        self.0.send_modify(|count| *count += 1);
+    }
+
+    /// Resolves when the count is another one. Cancel-safe.
+    pub async fn since(&self, count: u64) {
+        // Fails only when the sender is gone, which `self` keeps.
+        let _ = self.0.subscribe().wait_for(|now| *now != count).await;
     }
 }
 
@@ -128,7 +133,7 @@ impl Records {
     /// Applies operations on records, and notes a change of policies even if they fail: their outcome may be unknown.
     pub(super) async fn write(&self, ops: Vec<Op>) -> Result<(), MetadataError> {
         let _noted = Noted(&self.changes);
-        self.metadata.transact(ops).await.map(drop)
+        written::transact(&self.metadata, ops).await
     }
 
     async fn read<T: DeserializeOwned>(&self, key: &str) -> Result<Option<(T, Version)>, StoreError> {

@@ -112,7 +112,16 @@ impl TopicRegistry {
         if partitioned || self.store.topic_exists(topic).await? {
             return Err(StoreError::Exists(format!("topic {topic}")).into());
         }
-        if topic.partition().is_none() {
+        // Partitions were counted with their topic; a name that only looks like one was not.
+        let is_counted = match topic.partition() {
+            Some(number) => self
+                .store
+                .partitions(&topic.without_partition())
+                .await?
+                .is_some_and(|record| number < record.partitions),
+            None => false,
+        };
+        if !is_counted {
             self.check_room(topic).await?;
         }
         Ok(self.load(topic, Purpose::Read)?.await?)

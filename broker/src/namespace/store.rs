@@ -8,17 +8,22 @@ use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part, decode};
 use serde_json::Value;
 
-use super::broker_settings::Remembered;
+use super::broker_settings::BrokerSettings;
 use super::error::StoreError;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
 use super::topic_list;
+use crate::policies::RESOURCE_GROUP;
+
+/// What was read after so many changes.
+type Remembered<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
 
 /// Reads and changes the records; every change is durable and visible to all before it returns. Cheap to clone.
 #[derive(Clone)]
 pub struct NamespaceStore {
     pub(super) records: Records,
-    pub(super) settings: Arc<Mutex<Remembered>>,
+    pub(super) settings: Remembered<BrokerSettings>,
+    pub(super) group_names: Remembered<[String]>,
     pub(super) started_with: Arc<BTreeMap<String, String>>,
     cluster: Option<Arc<str>>,
 }
@@ -60,7 +65,13 @@ impl NamespaceStore {
 
     pub fn new(metadata: SharedMetadata) -> Self {
         let records = Records { metadata, changes: PolicyChanges::default() };
-        NamespaceStore { records, settings: Arc::default(), started_with: Arc::default(), cluster: None }
+        NamespaceStore {
+            records,
+            settings: Arc::default(),
+            group_names: Arc::default(),
+            started_with: Arc::default(),
+            cluster: None,
+        }
     }
 
     /// Counts what this store and its clones write.
@@ -162,6 +173,14 @@ impl NamespaceStore {
         policies: &Policies,
     ) -> Result<(), StoreError> {
         let (tenant_key, tenant_what) = (layout::tenant(name.tenant()), tenant_called(name.tenant()));
+        if let Some(max) = self.ceilings(name.tenant(), None).await?.namespaces_per_tenant {
+            let namespaces = self.namespaces(name.tenant()).await?;
+            if namespaces.len() >= max as usize && !namespaces.contains(name) {
+                let reason =
+                    format!("{tenant_what} may have {max} namespaces; delete one, or have its limits raised");
+                return Err(StoreError::Invalid(reason));
+            }
+        }
         let parent = Some((tenant_key.as_str(), tenant_what.as_str()));
         self.records.create(&layout::namespace(name), policies, &namespace_called(name), parent).await
     }
@@ -218,15 +237,19 @@ impl NamespaceStore {
     }
 
     /// `Invalid` if the namespace's policies do not let it have so many topics more. Each partition counts as one, system topics
-    /// do not count.
+    /// count only under a ceiling: any client can use their names.
     pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
         let policies = self.policies_in_force(namespace).await?.unwrap_or_default();
-        let max = policies.others.get("max_topics_per_namespace").and_then(Value::as_u64).unwrap_or(0);
-        if max == 0 {
-            return Ok(());
-        }
+        let own =
+            policies.others.get("max_topics_per_namespace").and_then(Value::as_u64).filter(|max| *max > 0);
+        let ceiling = self
+            .ceilings(namespace.tenant(), policies.others.get(RESOURCE_GROUP))
+            .await?
+            .topics_per_namespace;
+        let Some(max) = own.into_iter().chain(ceiling.map(u64::from)).min() else { return Ok(()) };
         let topics = self.topics(namespace).await?;
-        let count = topics.iter().filter(|topic| !topic_list::is_system(topic)).count() as u64;
+        let count =
+            topics.iter().filter(|topic| ceiling.is_some() || !topic_list::is_system(topic)).count() as u64;
         if count + u64::from(more) <= max {
             return Ok(());
         }

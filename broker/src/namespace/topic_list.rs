@@ -12,6 +12,9 @@ const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 
 /// System topics are not offered to pattern subscriptions.
 pub fn is_system(topic: &TopicName) -> bool {
+    if !topic.local().contains("__") {
+        return false;
+    }
     let base = topic.without_partition();
     let local = base.local();
     local == "__change_events"
@@ -35,8 +38,8 @@ pub fn matches(pattern: &Regex, topic: &TopicName) -> bool {
 }
 
 /// CRC-32C over the sorted names joined by commas, as the hex of its little-endian bytes (as Guava prints a hash).
-pub fn hash(topics: &[TopicName]) -> String {
-    let mut names: Vec<&str> = topics.iter().map(TopicName::as_str).collect();
+pub fn hash<'a>(topics: impl IntoIterator<Item = &'a TopicName>) -> String {
+    let mut names: Vec<&str> = topics.into_iter().map(TopicName::as_str).collect();
     names.sort_unstable();
     format!("{:08x}", crc32c(names.join(",").as_bytes()).swap_bytes())
 }

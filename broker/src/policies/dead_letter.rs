@@ -29,7 +29,7 @@ pub struct DeadLetterPolicy {
 /// Text that is a topic's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct TopicText(TopicName);
+pub struct TopicText(pub TopicName);
 
 impl TryFrom<String> for TopicText {
     type Error = magnetar_common::topic_name::InvalidName;

@@ -3,8 +3,10 @@
 //! `namespace` reads and follows the stored records; a topic asks a [`PolicySource`] when it is opened. This module must never know
 //! where policies are stored, nor what a topic does with one.
 
+mod ceilings;
 mod dead_letter;
 mod entry_filters;
+mod grants;
 mod kind;
 mod rate;
 mod read;
@@ -12,7 +14,9 @@ mod source;
 mod table;
 mod values;
 
+pub use ceilings::Ceilings;
 pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicies, DeadLetterPolicy};
+pub use grants::{Action, GRANTS, Grants};
 pub use kind::Kind;
 pub use rate::Rate;
 pub use source::{Fixed, PolicyError, PolicySource};

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+/// As much as Pulsar's records hold; more would overflow times.
+const PERIOD_SECONDS_MAX: u64 = i32::MAX as u64;
+
 /// `None` is 'not limited'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rate {
@@ -33,7 +36,7 @@ impl Rate {
         let rate = Rate {
             messages: limit(messages),
             bytes: limit(bytes),
-            period: Duration::from_secs(seconds.max(1)),
+            period: Duration::from_secs(seconds.clamp(1, PERIOD_SECONDS_MAX)),
         };
         if rate.is_limited() { rate } else { Rate::default() }
     }

@@ -127,8 +127,8 @@ policies! {
             Count, "subscriptionExpirationTime", "";
         /// Which bookies new ledgers may lie on. In a record of its own.
         isolation: Isolation = in_another_record("");
-        /// That of its namespace. In a record of its own.
-        resource_group: Option<ResourceGroup> = in_another_record("");
+        /// Those of its cluster, its tenant and its namespace. In records of their own.
+        resource_groups: Vec<ResourceGroup> = in_another_record("");
     }
 
     not read by topics {

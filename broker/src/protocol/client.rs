@@ -123,7 +123,8 @@ impl Client for Connection {
     /// Libraries that know PIP-307 go straight to the next broker. One that does not listen to CLOSE_PRODUCER loses its
     /// connection.
     fn detach(&self, attached: Attached, next: Option<&str>) {
-        let assigned_broker_service_url = next.map(str::to_owned);
+        // The address is one without TLS: other clients look the topic up.
+        let assigned_broker_service_url = next.filter(|_| !self.client().is_encrypted).map(str::to_owned);
         self.send(match attached {
             Attached::Producer(_) if self.client().ignores_close_producer() => return self.close(),
             Attached::Producer(producer_id) => api::CommandCloseProducer {

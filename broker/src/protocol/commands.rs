@@ -11,6 +11,8 @@ use super::refusal::Refusal;
 pub(super) enum Route {
     /// CONNECT.
     Handshake(Box<api::CommandConnect>),
+    /// Fresh credentials.
+    Renewal(api::CommandAuthResponse),
     /// Answered on the spot.
     Ping,
     /// A sign of life and nothing else.
@@ -62,6 +64,7 @@ pub(super) enum Request {
 pub(super) fn route(command: Command) -> Route {
     match command {
         Command::Connect(command) => Route::Handshake(command),
+        Command::AuthResponse(command) => Route::Renewal(command),
         Command::Ping(_) => Route::Ping,
         Command::Pong(_) => Route::Pong,
         Command::Send(command) => Route::Publish(command),
@@ -102,7 +105,7 @@ pub(super) fn route(command: Command) -> Route {
         }
         Command::WatchScalableTopics(command) => Route::Request(Request::WatchScalableTopics(command)),
         Command::WatchScalableTopicsClose(_) => Route::Request(Request::WatchScalableTopicsClose),
-        // Answers and notices that only a broker sends; AUTH_RESPONSE, because no client was challenged.
+        // Answers and notices that only a broker sends.
         Command::Connected(_)
         | Command::SendReceipt(_)
         | Command::SendError(_)
@@ -119,7 +122,6 @@ pub(super) fn route(command: Command) -> Route {
         | Command::GetTopicsOfNamespaceResponse(_)
         | Command::GetSchemaResponse(_)
         | Command::AuthChallenge(_)
-        | Command::AuthResponse(_)
         | Command::AckResponse(_)
         | Command::GetOrCreateSchemaResponse(_)
         | Command::NewTxnResponse(_)

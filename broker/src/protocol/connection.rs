@@ -13,7 +13,8 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use magnetar_common::budget::Ticket;
 use magnetar_common::clock::SharedClock;
-use magnetar_common::net::{ReadHalf, Stream};
+use magnetar_common::identity::Rejected;
+use magnetar_common::net::{Link, ReadHalf, Stream};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
 use tokio::io::AsyncReadExt;
@@ -21,11 +22,13 @@ use tokio::io::AsyncReadExt;
 use super::commands::{Route, route};
 use super::context::Context;
 use super::groups::Groups;
+use super::guard::Guard;
 use super::handshake;
 use super::keepalive::{KeepAlive, Tick};
 use super::liveness;
 use super::outbound::{Outbound, State};
 use super::producer::Send;
+use super::renewal::Renewal;
 use super::slow_clients::SlowClients;
 use super::writer::write_frames;
 use crate::broker::{self, BrokerService};
@@ -39,6 +42,11 @@ const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A larger frame is received only while there is memory for it; smaller ones cost no more than the room to read into.
 const LARGE_FRAME_BYTES: usize = 256 * 1024;
+
+/// The largest CONNECT of a stranger: the longest token fits, and the frame fits the first read buffer.
+const CONNECT_BYTES_MAX: usize = 24 * 1024;
+/// The request id of an ERROR that answers CONNECT: -1.
+const NO_REQUEST: u64 = u64::MAX;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +64,8 @@ enum End {
     Frame(#[from] FrameError),
     #[error("{0}")]
     Violation(String),
+    #[error(transparent)]
+    Rejected(Rejected),
 }
 
 impl From<io::Error> for End {
@@ -79,12 +89,14 @@ impl broker::Connection for Outbound {
 }
 
 /// Serves a connection until it ends; its producers and consumers are gone from their topics when this returns. `slow_clients` and
-/// `groups` are shared by all connections of the broker.
+/// `groups` are shared by all connections of the broker. With authentication it must be admitted by `deadline`, on the broker's clock.
 pub(crate) async fn serve(
     slow_clients: SlowClients,
     groups: Arc<Groups>,
     service: Arc<BrokerService>,
     stream: Stream,
+    link: Link,
+    deadline: Duration,
 ) {
     let connection = service.connections.next_id();
     let outbound = Outbound::among(slow_clients.clone(), connection, stream.peer.clone());
@@ -105,8 +117,10 @@ pub(crate) async fn serve(
         large_frame: None,
         keepalive: KeepAlive::default(),
         connected: false,
+        link,
+        guard: None,
     };
-    let end = reader.run().await;
+    let end = reader.run(deadline).await;
     log_end(&outbound, &end);
     reader.context.watchers.end();
     reader.context.layouts.end();
@@ -129,6 +143,7 @@ fn log_end(outbound: &Outbound, end: &End) {
         End::Gone(reason) => tracing::debug!(peer, client, reason, "connection ended"),
         End::Closed => tracing::debug!(peer, client, "connection closed by the broker"),
         End::Silent(reason) => tracing::info!(peer, client, reason, "closing a silent connection"),
+        End::Rejected(reason) => tracing::info!(peer, %reason, "refused a connection"),
         End::Frame(_) | End::Violation(_) => {
             tracing::warn!(peer, client, reason = %end, "closing a connection that broke the protocol");
         }
@@ -144,17 +159,20 @@ struct Reader {
     large_frame: Option<Ticket>,
     keepalive: KeepAlive,
     connected: bool,
+    link: Link,
+    /// Set by CONNECT where authentication is on.
+    guard: Option<Guard>,
 }
 
 impl Reader {
-    async fn run(&mut self) -> End {
-        match self.read_loop().await {
+    async fn run(&mut self, deadline: Duration) -> End {
+        match self.read_loop(deadline).await {
             Ok(never) => match never {},
             Err(end) => end,
         }
     }
 
-    async fn read_loop(&mut self) -> Result<std::convert::Infallible, End> {
+    async fn read_loop(&mut self, deadline: Duration) -> Result<std::convert::Infallible, End> {
         let outbound = self.context.outbound.clone();
         let clock = Arc::clone(&self.context.service.clock);
         let interval = self.context.service.config.keep_alive;
@@ -162,6 +180,16 @@ impl Reader {
         tokio::pin!(closed);
         let mut tick = clock.sleep(interval);
         let mut buffer = BytesMut::new();
+        if self.context.service.access.is_on() {
+            tokio::select! {
+                biased;
+                () = &mut closed => return Err(End::Closed),
+                admitted = Box::pin(self.admit(&mut buffer)) => admitted?,
+                () = clock.sleep(deadline.saturating_sub(clock.now())) => {
+                    return Err(End::Silent("not authenticated in time"));
+                }
+            }
+        }
         loop {
             while let Some(frame) = self.decoder.decode(&mut buffer)? {
                 self.large_frame = None;
@@ -191,6 +219,41 @@ impl Reader {
         }
     }
 
+    /// A stranger's first frame must be a small CONNECT with good credentials.
+    async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), End> {
+        let frame = self.small_frame(buffer).await?;
+        let outcome = self.on_frame(frame).await;
+        if let Err(End::Rejected(rejected)) = &outcome
+            && self.refuses_first_request(rejected)
+            && let Ok(frame) = self.small_frame(buffer).await
+            && let Route::Request(request) = route(frame.command)
+            && let Some(answer) = request.refused(rejected.clone().into())
+        {
+            self.context.send(answer);
+            // Go's client would see the end of the connection before the answer.
+            self.context.service.clock.sleep(FLUSH_PATIENCE).await;
+        }
+        outcome
+    }
+
+    /// Some clients are told CONNECTED all the same, so that the reason reaches their application. Nothing is served to them.
+    fn refuses_first_request(&self, rejected: &Rejected) -> bool {
+        self.context.service.access.is_on()
+            && self.context.outbound.client().ignores_refused_connect()
+            && !matches!(rejected, Rejected::Unavailable(_))
+    }
+
+    async fn small_frame(&mut self, buffer: &mut BytesMut) -> Result<Frame, End> {
+        loop {
+            if let Some(frame) = Decoder::new(CONNECT_BYTES_MAX).decode(buffer)? {
+                return Ok(frame);
+            }
+            if self.reader.read_buf(buffer).await? == 0 {
+                return Err(at_end_of_stream(buffer));
+            }
+        }
+    }
+
     /// What has come of a frame takes memory until its end comes, which may be a minute later.
     async fn admit_large_frame(&mut self, received: &[u8]) -> Result<(), End> {
         let bytes = received.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize);
@@ -211,7 +274,12 @@ impl Reader {
             return Err(End::Violation("a command before CONNECT".to_owned()));
         }
         match route {
-            Route::Handshake(connect) => self.on_connect(&connect),
+            Route::Handshake(connect) => Box::pin(self.on_connect(&connect)).await,
+            Route::Renewal(answer) => {
+                let unasked = || End::Violation("AUTH_RESPONSE without a challenge".to_owned());
+                self.guard.as_ref().ok_or_else(unasked)?.on_renewal(answer.response.unwrap_or_default());
+                Ok(())
+            }
             Route::Ping => {
                 self.context.send(api::CommandPong {});
                 Ok(())
@@ -227,7 +295,10 @@ impl Reader {
             },
             Route::Request(request) => {
                 let room = self.pause(Context::room(self.context.requests())).await?;
-                self.context.on_request(room, request);
+                match &self.guard {
+                    Some(guard) => guard.on_request(room, request),
+                    None => self.context.on_request(room, request),
+                }
                 Ok(())
             }
             Route::Refused { request_id, refusal } => {
@@ -238,13 +309,13 @@ impl Reader {
         }
     }
 
-    fn on_connect(&mut self, connect: &api::CommandConnect) -> Result<(), End> {
+    async fn on_connect(&mut self, connect: &api::CommandConnect) -> Result<(), End> {
         if self.connected {
             return Err(End::Violation("a second CONNECT".to_owned()));
         }
         let service = &self.context.service;
         let outbound = &self.context.outbound;
-        let client = handshake::client_info(connect, &outbound.client().address, service.clock.unix_ms());
+        let client = handshake::client_info(connect, &self.link, service.clock.unix_ms());
         tracing::debug!(
             peer = client.address,
             client = client.version,
@@ -253,7 +324,21 @@ impl Reader {
         );
         let answer = handshake::connected(&client, service.config.max_message_bytes);
         outbound.set_client(client);
+        let login = handshake::login(connect);
+        let (caller, expires_ms) = service.access.admit(&login, &self.link).await.map_err(|rejected| {
+            match self.refuses_first_request(&rejected) {
+                true => self.context.send(answer.clone()),
+                false => self.context.refuse(NO_REQUEST, rejected.clone().into()),
+            }
+            End::Rejected(rejected)
+        })?;
+        self.context.caller = Arc::new(caller);
+
         self.context.send(answer);
+        if service.access.is_on() {
+            let renewal = Renewal { login, link: self.link.clone(), expires_ms };
+            self.guard = Some(Guard::start(self.context.clone(), renewal));
+        }
         self.connected = true;
         self.keepalive.on_connected();
         Ok(())
@@ -265,7 +350,7 @@ impl Reader {
             Send::To(topic) => topic,
             Send::Done => return Ok(()),
         };
-        let budget = self.context.service.publish_budget.clone();
+        let budget = self.context.service.budget_for(&topic);
         let bytes = message.len() + PUBLISH_COST_BYTES;
         let ticket = match budget.try_acquire(bytes) {
             Some(ticket) => ticket,

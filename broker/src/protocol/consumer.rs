@@ -58,7 +58,7 @@ impl Context {
     fn welcome_consumer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<()> {
         let context = self.clone();
         Welcome::new(move |()| {
-            if context.sessions.created(&id, topic) {
+            if context.sessions.created(&id, topic, context.permit.clone()) {
                 context.succeed(request_id);
             }
         })

@@ -9,6 +9,7 @@ use super::context::{Context, Room};
 use super::refusal::Refusal;
 use super::sessions::Kind;
 use super::values::start;
+use crate::access::audit;
 use crate::topic::{ConsumerKey, ConsumerStats, Handle, LastMessageId, SeekTarget, TopicError};
 
 /// An id that stands for 'nothing' on the wire: -1 in both parts.
@@ -21,12 +22,22 @@ impl Context {
         self.on_consumer_request(
             room,
             id,
-            move |topic, key| async move { topic.unsubscribe(key, force).await },
+            move |topic, key| async move { topic.unsubscribe(key, force).await.map(|()| topic) },
             move |outcome| {
-                if outcome.is_ok() {
+                if let Ok(topic) = &outcome {
+                    let permit = context.sessions.permit(Kind::Consumer, id);
+                    let call =
+                        format!("UNSUBSCRIBE {} {}", topic.name(), permit.subscription().unwrap_or_default());
+                    audit::log(
+                        &context.caller,
+                        &context.outbound.client().address,
+                        call.trim_end(),
+                        "done",
+                        &[],
+                    );
                     context.sessions.forget(Kind::Consumer, id);
                 }
-                context.answer(command.request_id, outcome);
+                context.answer(command.request_id, outcome.map(drop));
             },
         );
     }

@@ -7,6 +7,7 @@ use magnetar_proto::pulsar::{Command, api};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::groups::Groups;
+use super::guard::Permit;
 use super::layouts::LAYOUTS_MAX;
 use super::members::MEMBERSHIPS_MAX;
 use super::open_requests::OpenRequests;
@@ -14,6 +15,7 @@ use super::outbound::Outbound;
 use super::refusal::Refusal;
 use super::sessions::Sessions;
 use super::topic_watchers::WATCHERS_MAX;
+use crate::access::Caller;
 use crate::broker::BrokerService;
 use crate::topic::{Handle, Holder, TopicError};
 
@@ -26,6 +28,9 @@ const REQUESTS_MAX: usize = 1_000;
 pub(super) struct Context {
     pub(super) service: Arc<BrokerService>,
     pub(super) outbound: Outbound,
+    pub(super) caller: Arc<Caller>,
+    /// Of the request that this clone works on.
+    pub(super) permit: Permit,
     pub(super) sessions: Arc<Sessions>,
     pub(super) watchers: Arc<OpenRequests>,
     /// Sessions for the layout of partitioned topics.
@@ -45,6 +50,8 @@ impl Context {
         Context {
             service,
             outbound,
+            caller: Arc::default(),
+            permit: Permit::default(),
             sessions: Arc::default(),
             watchers: Arc::new(OpenRequests::new(WATCHERS_MAX)),
             layouts: Arc::new(OpenRequests::new(LAYOUTS_MAX)),
@@ -52,6 +59,10 @@ impl Context {
             groups: Arc::default(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
+    }
+
+    pub(super) fn permitted(&self, permit: Permit) -> Self {
+        Context { permit, ..self.clone() }
     }
 
     /// Waits for room. Cancel-safe.

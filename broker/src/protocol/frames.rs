@@ -17,6 +17,13 @@ pub(crate) const COPIED_MAX: usize = 2 * 1024;
 /// What a header takes: lengths, the command, and in it the ids; mostly much less.
 pub(crate) const HEADER_BYTES: usize = 64;
 
+/// A simple frame.
+pub(super) fn encoded(command: impl Into<Command>) -> Vec<u8> {
+    let mut bytes = BytesMut::new();
+    frame::encode(command.into(), &mut bytes);
+    bytes.into()
+}
+
 /// Frames one after the other. Large payloads stay where they are; everything else is one piece of memory.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
@@ -82,6 +89,12 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    /// One frame that is encoded already.
+    pub(crate) fn of_frame(frame: Bytes) -> Part {
+        let ends = vec![End { at: 0, large: 1, len: frame.len() }];
+        Part::new(&Arc::new(Frames { bytes: BytesMut::new(), large: vec![(0, frame)], ends }), 0..1)
+    }
+
     /// The frames of this range, which must be there.
     pub(crate) fn new(frames: &Arc<Frames>, range: Range<usize>) -> Part {
         Part { start: frames.end(range.start), end: frames.end(range.end), frames: Arc::clone(frames) }

@@ -1,8 +1,11 @@
 //! CONNECT: what the client may expect of this broker, and what the broker learns about the client.
 
+use magnetar_common::identity::Credentials;
+use magnetar_common::net::Link;
 use magnetar_proto::pulsar::api;
 
 use super::outbound::ClientInfo;
+use crate::access::Login;
 
 /// Newest protocol version spoken here.
 const PROTOCOL_VERSION: i32 = 21;
@@ -13,15 +16,22 @@ const SERVER_VERSION: &str = concat!("Magnetar ", env!("CARGO_PKG_VERSION"));
 /// What a name of a client library may reasonably take in logs and statistics.
 const CLIENT_VERSION_CHARS_MAX: usize = 256;
 
-/// What CONNECT says about the client. Without authentication every other field is to be ignored, whatever it holds.
-pub(super) fn client_info(connect: &api::CommandConnect, address: &str, now_ms: u64) -> ClientInfo {
+/// What CONNECT says about the client.
+pub(super) fn client_info(connect: &api::CommandConnect, link: &Link, now_ms: u64) -> ClientInfo {
     ClientInfo {
         version: connect.client_version.chars().take(CLIENT_VERSION_CHARS_MAX).collect(),
         protocol: connect.protocol_version().clamp(0, PROTOCOL_VERSION),
-        address: address.to_owned(),
+        address: link.peer.clone(),
+        is_encrypted: link.is_encrypted,
         feature_flags: connect.feature_flags.unwrap_or_default(),
         connected_since_ms: now_ms,
     }
+}
+
+/// Who the client says it is.
+pub(super) fn login(connect: &api::CommandConnect) -> Login {
+    let credentials = Credentials::of_method(connect.auth_method_name(), connect.auth_data());
+    Login { credentials, original: connect.original_principal.clone() }
 }
 
 /// The answer. Only features that work here are offered: an offered one is used.
@@ -48,7 +58,7 @@ mod tests {
     #[test]
     fn the_older_peer_decides_the_protocol_version() {
         let connect = |version| api::CommandConnect { protocol_version: Some(version), ..Default::default() };
-        let spoken = |version| client_info(&connect(version), "peer", 0).protocol;
+        let spoken = |version| client_info(&connect(version), &Link::plain("peer"), 0).protocol;
         assert_eq!((spoken(12), spoken(21), spoken(99), spoken(-1)), (12, 21, 21, 0));
     }
 }

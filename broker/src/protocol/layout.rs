@@ -3,6 +3,8 @@
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api;
 
+use crate::namespace::Owner;
+
 /// Keys have 16-bit hashes there.
 const HASHES: u64 = 1 << 16;
 
@@ -29,7 +31,7 @@ impl Layout {
     }
 
     /// `controller`: the broker that assigns segments to consumers; `None`: any.
-    pub(super) fn dag(&self, now_ms: u64, controller: Option<String>) -> api::ScalableTopicDag {
+    pub(super) fn dag(&self, now_ms: u64, controller: Option<Owner>) -> api::ScalableTopicDag {
         let segment = |id| {
             let (hash_start, hash_end) = self.hashes(id);
             api::SegmentInfoProto {
@@ -45,7 +47,8 @@ impl Layout {
         api::ScalableTopicDag {
             epoch: self.epoch(),
             segments: (0..self.segments()).map(segment).collect(),
-            controller_broker_url: controller,
+            controller_broker_url_tls: controller.as_ref().and_then(|broker| broker.broker_url_tls.clone()),
+            controller_broker_url: controller.map(|broker| broker.broker_url),
             ..Default::default()
         }
     }

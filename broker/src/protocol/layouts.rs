@@ -11,6 +11,7 @@ use super::growth::Growth;
 use super::layout::Layout;
 use super::names::{no_scalable_topics, segmented_topic};
 use super::refusal::Refusal;
+use crate::namespace::Owner;
 
 /// Sessions of one connection that hear of more partitions. Later ones learn of them when they connect again.
 pub(super) const LAYOUTS_MAX: usize = 10_000;
@@ -73,7 +74,7 @@ impl Context {
     }
 
     /// Who assigns a topic's segments to consumers: the broker that serves the topic. `None`: any may be asked, or none can now.
-    async fn controller(&self, topic: &TopicName) -> Option<String> {
+    async fn controller(&self, topic: &TopicName) -> Option<Owner> {
         match self.service.ownership.is_shared() {
             true => self.service.serving(topic).await,
             false => None,
@@ -92,7 +93,7 @@ impl Context {
     }
 }
 
-fn refused(session_id: u64, refusal: Refusal) -> api::CommandScalableTopicUpdate {
+pub(super) fn refused(session_id: u64, refusal: Refusal) -> api::CommandScalableTopicUpdate {
     api::CommandScalableTopicUpdate {
         session_id,
         error: Some(for_lookup(refusal.code) as i32),

@@ -1,11 +1,13 @@
 //! Where a topic is, how many partitions it has, and which topics a namespace has.
 
-use magnetar_common::topic_name::NamespaceName;
+use bytes::Bytes;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
 
 use super::context::{Context, Room};
 use super::errors::for_lookup;
+use super::frames::encoded;
 use super::names::topic_name;
 use super::refusal::Refusal;
 use crate::namespace::{Asked, Located, topic_list};
@@ -48,40 +50,48 @@ impl Context {
         let context = self.clone();
         self.spawn(room, async move {
             match context.list_topics(&command).await {
-                Ok(response) => context.send(response),
+                Ok(frame) => context.outbound.send_encoded(frame),
                 Err(refusal) => context.refuse(command.request_id, refusal),
             }
         });
     }
 
-    async fn list_topics(
-        &self,
-        command: &api::CommandGetTopicsOfNamespace,
-    ) -> Result<api::CommandGetTopicsOfNamespaceResponse, Refusal> {
+    /// The answer as a frame.
+    async fn list_topics(&self, command: &api::CommandGetTopicsOfNamespace) -> Result<Bytes, Refusal> {
         let namespace: NamespaceName = command.namespace.parse()?;
-        let mut topics = match command.mode() {
-            Mode::Persistent | Mode::All => self.service.store.topics(&namespace).await?,
-            Mode::NonPersistent => Vec::new(),
-        };
+        let mut passing = Vec::new();
         if command.mode() != Mode::Persistent {
             let listed = self.service.non_persistent_topics(&namespace).await;
-            topics.extend(listed.map_err(|error| Refusal::not_ready(error.to_string()))?);
+            passing = listed.map_err(|error| Refusal::not_ready(error.to_string()))?;
         }
-        topics.retain(|topic| !topic_list::is_system(topic));
-        let pattern = command.topics_pattern.as_deref().and_then(topic_list::compile);
-        if let Some(pattern) = &pattern {
-            topics.retain(|topic| topic_list::matches(pattern, topic));
+        if command.mode() == Mode::NonPersistent {
+            return Ok(topics_frame(command, passing.iter()).into());
         }
-        let hash = topic_list::hash(&topics);
-        let changed = command.topics_hash.as_deref() != Some(hash.as_str());
-        Ok(api::CommandGetTopicsOfNamespaceResponse {
-            request_id: command.request_id,
-            topics: if changed { topics.iter().map(ToString::to_string).collect() } else { Vec::new() },
-            filtered: Some(pattern.is_some()),
-            topics_hash: Some(hash),
-            changed: Some(changed),
-        })
+        let command = command.clone();
+        let encode = move |stored: &[TopicName]| topics_frame(&command, stored.iter().chain(&passing));
+        Ok(self.service.list_topics(&namespace, encode).await?)
     }
+}
+
+fn topics_frame<'a>(
+    command: &api::CommandGetTopicsOfNamespace,
+    topics: impl Iterator<Item = &'a TopicName>,
+) -> Vec<u8> {
+    let mut topics: Vec<_> = topics.filter(|topic| !topic_list::is_system(topic)).collect();
+    let pattern = command.topics_pattern.as_deref().and_then(topic_list::compile);
+    if let Some(pattern) = &pattern {
+        topics.retain(|topic| topic_list::matches(pattern, topic));
+    }
+    let hash = topic_list::hash(topics.iter().copied());
+    let changed = command.topics_hash.as_deref() != Some(hash.as_str());
+    let response = api::CommandGetTopicsOfNamespaceResponse {
+        request_id: command.request_id,
+        topics: topics.iter().filter(|_| changed).map(|topic| topic.as_str().to_owned()).collect(),
+        filtered: Some(pattern.is_some()),
+        topics_hash: Some(hash),
+        changed: Some(changed),
+    };
+    encoded(response)
 }
 
 fn too_many() -> Refusal {
@@ -90,7 +100,7 @@ fn too_many() -> Refusal {
     Refusal::new(api::ServerError::TooManyRequests, text)
 }
 
-fn partitions_response(
+pub(super) fn partitions_response(
     request_id: u64,
     outcome: Result<u32, Refusal>,
 ) -> api::CommandPartitionedTopicMetadataResponse {
@@ -110,8 +120,8 @@ fn partitions_response(
     response
 }
 
-/// 'Connect' to who serves the topic, 'redirect' to who knows more. TLS is not listened on yet.
-fn lookup_response(
+/// 'Connect' to who serves the topic, 'redirect' to who knows more.
+pub(super) fn lookup_response(
     request_id: u64,
     outcome: Result<Located, Refusal>,
     through_proxy: bool,
@@ -121,11 +131,13 @@ fn lookup_response(
     match outcome {
         Ok(Located::Ask { broker, authoritative }) => {
             response.broker_service_url = Some(broker.broker_url);
+            response.broker_service_url_tls = broker.broker_url_tls;
             response.response = Some(LookupType::Redirect as i32);
             response.authoritative = Some(authoritative);
         }
         Ok(Located::Serves(owner)) => {
             response.broker_service_url = Some(owner.broker_url);
+            response.broker_service_url_tls = owner.broker_url_tls;
             response.response = Some(LookupType::Connect as i32);
             response.authoritative = Some(true);
             response.proxy_through_service_url = Some(through_proxy);

@@ -122,7 +122,7 @@ impl Context {
     }
 }
 
-fn refused(request_id: u64, refusal: Refusal) -> api::CommandScalableTopicSubscribeResponse {
+pub(super) fn refused(request_id: u64, refusal: Refusal) -> api::CommandScalableTopicSubscribeResponse {
     api::CommandScalableTopicSubscribeResponse {
         request_id,
         error: Some(for_lookup(refusal.code) as i32),

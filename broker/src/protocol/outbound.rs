@@ -44,6 +44,7 @@ pub struct ClientInfo {
     pub protocol: i32,
     /// Remote address, as in the REST API's stats.
     pub address: String,
+    pub is_encrypted: bool,
     pub feature_flags: api::FeatureFlags,
     /// When the connection was made, in ms since 1970.
     pub connected_since_ms: u64,
@@ -53,6 +54,13 @@ impl ClientInfo {
     /// The Rust crate files CLOSE_PRODUCER away unread: only the end of the connection makes its producers come back.
     pub fn ignores_close_producer(&self) -> bool {
         self.version.starts_with("pulsar-rs")
+    }
+
+    /// The C++ core, Go and the Rust crate drop the reason of an ERROR that answers CONNECT; the first two try on until their time is up.
+    pub fn ignores_refused_connect(&self) -> bool {
+        ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go", "pulsar-rs"]
+            .iter()
+            .any(|name| self.version.starts_with(name))
     }
 
     /// The C++ core (so Python too) and Go drop the connection on REACHED_END_OF_TOPIC.
@@ -167,6 +175,11 @@ impl Connection {
     /// Queues a payload frame; `payload` goes out unchanged behind the command, and uncopied unless it is small.
     pub fn send_with_payload(&self, command: Command, payload: Bytes) {
         self.push(Queued::Frame { command, payload });
+    }
+
+    /// Queues a frame that is encoded already.
+    pub(super) fn send_encoded(&self, frame: Bytes) {
+        self.push(Queued::Part(Part::of_frame(frame)));
     }
 
     /// May more messages be dispatched? Once this said no, the connection calls `Handle::writable` on the topics it

@@ -71,7 +71,7 @@ impl Context {
     fn welcome_producer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<ProducerReady> {
         let context = self.clone();
         Welcome::new(move |ready: &ProducerReady| {
-            if context.sessions.created(&id, topic) {
+            if context.sessions.created(&id, topic, context.permit.clone()) {
                 context.send(success(request_id, ready.clone()));
             }
         })

@@ -1,8 +1,11 @@
 //! What a request is refused with: a wire code and a message.
 
+use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
+use crate::access::Denied;
+use crate::broker::ListError;
 use crate::namespace::{LoadError, StoreError};
 use crate::topic::TopicError;
 
@@ -51,5 +54,34 @@ impl From<StoreError> for Refusal {
 impl From<InvalidName> for Refusal {
     fn from(error: InvalidName) -> Self {
         Refusal::new(ServerError::InvalidTopicName, error.to_string())
+    }
+}
+
+impl From<Rejected> for Refusal {
+    fn from(error: Rejected) -> Self {
+        match error {
+            Rejected::Unavailable(_) => Refusal::not_ready(error.to_string()),
+            Rejected::Missing(_) | Rejected::Invalid(_) => {
+                Refusal::new(ServerError::AuthenticationError, error.to_string())
+            }
+        }
+    }
+}
+
+impl From<Denied> for Refusal {
+    fn from(error: Denied) -> Self {
+        match error {
+            Denied::Forbidden { .. } => Refusal::new(ServerError::AuthorizationError, error.to_string()),
+            Denied::Unknown(error) => error.into(),
+        }
+    }
+}
+
+impl From<ListError> for Refusal {
+    fn from(error: ListError) -> Self {
+        match error {
+            ListError::Busy => Refusal::new(ServerError::TooManyRequests, error.to_string()),
+            ListError::Store(error) => error.into(),
+        }
     }
 }

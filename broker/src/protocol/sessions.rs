@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use magnetar_common::shutdown::Signal;
 use tokio::sync::oneshot;
 
+use super::guard::Permit;
 use crate::topic::Handle;
 
 /// Producers plus consumers of one connection, pending ones included. A client has a few for each topic it uses.
@@ -40,6 +41,8 @@ struct Table {
 #[derive(Default)]
 struct Session {
     topic: Option<Handle>,
+    /// What it was let into its topic with.
+    permit: Permit,
     /// Given when the creation under way is no longer wanted.
     creating: Option<Signal>,
     /// Ends when the last turn that was taken ends.
@@ -108,7 +111,7 @@ impl Sessions {
     }
 
     /// The creation succeeded. False: it is not wanted any more, and must be undone.
-    pub(super) fn created(&self, id: &Pending, topic: Handle) -> bool {
+    pub(super) fn created(&self, id: &Pending, topic: Handle, permit: Permit) -> bool {
         let mut table = self.table();
         let wanted = !id.cancelled.is_given();
         if let Some(session) = table.sessions.get_mut(&id.key)
@@ -116,6 +119,7 @@ impl Sessions {
         {
             session.creating = None;
             session.topic = Some(topic);
+            session.permit = permit;
         }
         wanted
     }
@@ -156,6 +160,10 @@ impl Sessions {
             Some(Session { topic: Some(topic), .. }) => Found::Ready(topic.clone()),
             _ => Found::Unknown,
         }
+    }
+
+    pub(super) fn permit(&self, kind: Kind, id: u64) -> Permit {
+        self.table().sessions.get(&(kind, id)).map(|session| session.permit.clone()).unwrap_or_default()
     }
 
     /// Forgets a session whose subscription was deleted.

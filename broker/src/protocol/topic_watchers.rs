@@ -4,6 +4,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 
 use super::context::{Context, Room};
+use super::frames::encoded;
 use super::refusal::Refusal;
 use crate::namespace::{TopicFeed, TopicWatch, topic_list};
 
@@ -52,14 +53,11 @@ impl Context {
         })?;
         let mut feed = self.service.feeds.follow(&namespace).await?;
         let watch = TopicWatch::new(pattern, &feed.topics());
-        let topics_hash = topic_list::hash(watch.known());
-        let known_already = command.topics_hash.as_deref() == Some(topics_hash.as_str());
-        self.send(api::CommandWatchTopicListSuccess {
-            request_id: command.request_id,
-            watcher_id: command.watcher_id,
-            topic: if known_already { Vec::new() } else { names(watch.known()) },
-            topics_hash,
-        });
+        // Made in the tenant's turn like every list, but of the feed's: changes are told from that one on.
+        let (first, command) = (watch.clone(), command.clone());
+        let frame =
+            self.service.list_topics(&namespace, move |_| first_answer(&command, &first.known())).await?;
+        self.outbound.send_encoded(frame);
         Ok((watch, feed))
     }
 
@@ -81,6 +79,17 @@ impl Context {
         self.watchers.stop(command.watcher_id);
         self.succeed(command.request_id);
     }
+}
+
+fn first_answer(command: &api::CommandWatchTopicList, known: &[TopicName]) -> Vec<u8> {
+    let topics_hash = topic_list::hash(known);
+    let known_already = command.topics_hash.as_deref() == Some(topics_hash.as_str());
+    encoded(api::CommandWatchTopicListSuccess {
+        request_id: command.request_id,
+        watcher_id: command.watcher_id,
+        topic: if known_already { Vec::new() } else { names(known) },
+        topics_hash,
+    })
 }
 
 fn names(topics: &[TopicName]) -> Vec<String> {

@@ -8,7 +8,6 @@ use futures::future::try_join;
 
 use super::BrokerService;
 use crate::balance::{Action, Balancer, Limits, View};
-use crate::broker::peers;
 use crate::namespace::Cluster;
 
 /// Between two rounds: longer than between two reports.
@@ -61,7 +60,7 @@ async fn perform(service: &BrokerService, cluster: &Cluster, action: &Action) {
     };
     let brokers = cluster.directory().now();
     let Some(record) = brokers.get(owner) else { return };
-    match peers::call(&service.environment, &record.web_service_url, Method::PUT, &path, "").await {
+    match service.peers.call(&record.addresses(), Method::PUT, &path, "").await {
         Ok(answer) if answer.status < 300 => tracing::info!(?action, "balanced"),
         Ok(answer) => {
             let said = String::from_utf8_lossy(&answer.body);

@@ -8,8 +8,7 @@ use axum::http::Method;
 use magnetar_common::shutdown::Signal;
 
 use super::BrokerService;
-use crate::balance::Parts;
-use crate::broker::peers;
+use crate::balance::{BrokerRecord, Parts};
 use crate::namespace::{Cluster, StoreError};
 use crate::topic::ResourceGroups;
 
@@ -51,7 +50,8 @@ async fn ask(
     let leader = cluster.current_leader().await?.ok_or_else(|| failed("there is no leader".into()))?;
     let body = serde_json::to_vec(&used).map_err(|error| failed(error.to_string()))?;
     let path = format!("/admin/v2/broker-stats/resource-groups/{}", cluster.id());
-    let answer =
-        peers::call(&service.environment, &format!("http://{leader}"), Method::POST, &path, body).await;
+    let leader = cluster.directory().now().get(&leader).map(BrokerRecord::addresses);
+    let leader = leader.ok_or_else(|| failed("the leader is not registered".into()))?;
+    let answer = service.peers.call(&leader, Method::POST, &path, body).await;
     answer.map_err(|error| failed(error.to_string()))?.json().map_err(failed)
 }

@@ -6,9 +6,9 @@
 mod accept;
 mod balancing;
 mod group_rates;
-mod http;
 mod idle;
 mod loader;
+mod ports;
 mod start;
 #[cfg(test)]
 mod tests;

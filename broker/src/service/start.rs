@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::Environment;
+use magnetar_common::identity::{Authenticator, ConfigError};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::BindError;
-use magnetar_common::open_files::Peers;
+use magnetar_common::net::tls::{TlsClient, TlsError};
 use magnetar_common::shutdown::{Gate, Signal};
 use magnetar_ledger::Client;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
+use super::accept::{Acceptor, Front};
 use super::loader::Loader;
-use super::{accept, balancing, group_rates, http, idle};
+use super::ports::Ports;
+use super::{balancing, group_rates, idle};
 use crate::balance::{BrokerRecord, Listener};
-use crate::broker::peers::HttpPeers;
 use crate::broker::{BrokerService, EntryStore, delete_unused, policy_store, unloaded};
 use crate::config::{BrokerConfig, Membership};
 use crate::managed_ledger::MlEnv;
@@ -60,6 +62,10 @@ const LEAVE_PATIENCE: Duration = Duration::from_secs(2);
 pub enum StartError {
     #[error(transparent)]
     Bind(#[from] BindError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Auth(#[from] ConfigError),
     #[error("cannot write the records of cluster {cluster}: {source}")]
     Bootstrap { cluster: String, source: StoreError },
     #[error("cannot join the brokers of cluster {cluster}: {source}")]
@@ -72,16 +78,15 @@ pub struct Broker {
     broker_addr: SocketAddr,
     http_addr: SocketAddr,
     stop_accepting: Signal,
-    stop_http: Signal,
     connections: Gate,
-    accepting: JoinHandle<()>,
-    http: JoinHandle<()>,
+    http_connections: Gate,
+    accepting: [JoinHandle<()>; 2],
     /// Tells topics of changed policies.
     following: JoinHandle<()>,
 }
 
 impl Broker {
-    /// Binds both ports, writes a new cluster's records, and serves. Nothing is left behind when it fails, but those
+    /// Binds its ports, writes a new cluster's records, and serves. Nothing is left behind when it fails, but those
     /// records may be.
     pub async fn start(
         config: BrokerConfig,
@@ -89,12 +94,16 @@ impl Broker {
         ledgers: Client,
         environment: Environment,
     ) -> Result<Broker, StartError> {
-        let [broker_port, http_port] =
-            [config.broker_port, config.http_port].map(|port| SocketAddr::new(config.bind, port));
-        let listener = environment.network.bind_for(broker_port, Peers::Clients).await?;
-        let http_listener = environment.network.bind_for(http_port, Peers::Operators).await?;
-        let (broker_addr, http_addr) = (listener.local_addr(), http_listener.local_addr());
-        let advertised = advertised(&config, broker_addr, http_addr);
+        let authenticator = config
+            .auth
+            .clone()
+            .map(|auth| Authenticator::load(auth, Arc::clone(&environment.clock)))
+            .transpose()?;
+        let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
+        let ports = Ports::bind(&config, &*environment.network).await?;
+        let (broker_addr, http_addr) =
+            (ports.binary[0].listener.local_addr(), ports.http[0].listener.local_addr());
+        let advertised = ports.advertised(&config.advertised_host());
         write_first_records(&config, &metadata, &advertised).await?;
 
         let entries = Arc::new(EntryStore::new(Arc::clone(&environment.clock)));
@@ -109,8 +118,17 @@ impl Broker {
                 .await?;
         let cluster = join(&config, &metadata, &environment, &advertised).await?;
         let name = config.cluster.clone();
-        let service =
-            BrokerService::new(config, metadata, policies, environment, advertised, loader, cluster);
+        let service = BrokerService::new(
+            config,
+            metadata,
+            policies,
+            environment,
+            advertised,
+            loader,
+            cluster,
+            authenticator,
+            peer_tls,
+        );
         let service = Arc::new(service);
         entries.belongs_to(&service);
         let following = follow_policies(
@@ -121,22 +139,21 @@ impl Broker {
             Arc::clone(&service.clock),
         );
         let following = tokio::spawn(following);
-        let (stop_accepting, stop_http, connections) = (Signal::new(), Signal::new(), Gate::new());
-        let accepting = tokio::spawn(accept::accept_connections(
-            Arc::clone(&service),
-            listener,
-            stop_accepting.clone(),
-            connections.clone(),
-        ));
+        let (stop_accepting, connections, http_connections) = (Signal::new(), Gate::new(), Gate::new());
+        let binary = Front::Binary(Default::default(), Arc::default());
+        let binary =
+            Acceptor::new(&service, binary, &stop_accepting, &connections).run(ports.binary, ports.quic);
+        let http = Front::Http(crate::admin::router(Arc::clone(&service)));
+        let http = Acceptor::new(&service, http, &stop_accepting, &http_connections).run(ports.http, None);
+        let accepting = [tokio::spawn(binary), tokio::spawn(http)];
         if let Some(idle) = service.config.idle_topics {
             tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(unloaded::look_after(Arc::clone(&service), stop_accepting.clone()));
-        let http = tokio::spawn(http::serve(Arc::clone(&service), http_listener, stop_http.clone()));
         if let Some(cluster) = &service.cluster {
             // From here on others send clients here.
-            let peers = Arc::new(HttpPeers(service.environment.clone()));
+            let peers = Arc::new(service.peers.clone());
             let registered = cluster.register(&service.topics, peers).await;
             registered.map_err(|error| StartError::Join { cluster: name, source: error.into() })?;
             tokio::spawn(balancing::balance(Arc::clone(&service), Arc::clone(cluster)));
@@ -148,10 +165,9 @@ impl Broker {
             broker_addr,
             http_addr,
             stop_accepting,
-            stop_http,
             connections,
+            http_connections,
             accepting,
-            http,
             following,
         })
     }
@@ -185,7 +201,6 @@ impl Broker {
             }
         }
         self.stop_accepting.give();
-        self.stop_http.give();
         self.following.abort();
         if tokio::time::timeout(TOPICS_PATIENCE, self.service.topics.shutdown()).await.is_err() {
             tracing::warn!("not every topic closed in time; those are recovered when they are loaded again");
@@ -199,27 +214,15 @@ impl Broker {
             self.service.connections.all().iter().for_each(|connection| connection.abort());
             patience = ABORT_PATIENCE;
         }
-        let mut http = self.http;
-        if tokio::time::timeout(HTTP_PATIENCE, &mut http).await.is_err() {
-            http.abort();
-            let _ = http.await;
-        }
-        // It stops at the signal, which was given first.
-        let _ = self.accepting.await;
+        let _ = tokio::time::timeout(HTTP_PATIENCE, self.http_connections.empty()).await;
+        // They stop at the signal, which was given first.
+        futures::future::join_all(self.accepting).await;
         if let Some(cluster) = &self.service.cluster {
             tokio::select! {
                 () = cluster.stop() => {}
                 () = self.service.clock.sleep(LEAVE_PATIENCE) => {}
             }
         }
-    }
-}
-
-fn advertised(config: &BrokerConfig, broker: SocketAddr, http: SocketAddr) -> Owner {
-    let host = config.advertised_host();
-    Owner {
-        broker_url: format!("pulsar://{host}:{}", broker.port()),
-        http_url: format!("http://{host}:{}", http.port()),
     }
 }
 
@@ -231,6 +234,8 @@ async fn write_first_records(
     let data = ClusterData {
         service_url: Some(advertised.http_url.clone()),
         broker_service_url: Some(advertised.broker_url.clone()),
+        service_url_tls: advertised.http_url_tls.clone(),
+        broker_service_url_tls: advertised.broker_url_tls.clone(),
         ..ClusterData::default()
     };
     bootstrap(metadata, &config.cluster, &data, config.default_bundles)
@@ -281,13 +286,23 @@ async fn join(
     advertised: &Owner,
 ) -> Result<Option<Arc<Cluster>>, StartError> {
     let Membership::Cluster { lease } = config.membership else { return Ok(None) };
-    let listener = |(name, url): (&String, &String)| {
-        (name.clone(), Listener { broker_service_url: Some(url.clone()), ..Listener::default() })
+    let listener = |(name, urls): (&String, &String)| {
+        let url = |scheme| urls.split(',').find(|url| url.starts_with(scheme)).map(str::to_owned);
+        (
+            name.clone(),
+            Listener {
+                broker_service_url: url("pulsar://"),
+                broker_service_url_tls: url("pulsar+ssl://"),
+                ..Listener::default()
+            },
+        )
     };
     let record = BrokerRecord {
         broker_id: advertised.http_url.trim_start_matches("http://").to_owned(),
         web_service_url: advertised.http_url.clone(),
         pulsar_service_url: advertised.broker_url.clone(),
+        web_service_url_tls: advertised.http_url_tls.clone(),
+        pulsar_service_url_tls: advertised.broker_url_tls.clone(),
         advertised_listeners: config.listeners.iter().map(listener).collect(),
         persistent_topics_enabled: true,
         broker_version_string: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),

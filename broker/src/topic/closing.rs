@@ -111,7 +111,7 @@ impl Topic {
     pub(super) async fn finish_appends(&mut self) {
         let limit = self.base.env.environment.clock.sleep(FINISH);
         // What was taken is stored now, whatever its rate.
-        self.publishing.set_rate(Default::default(), None);
+        self.publishing.set_rate(Default::default(), Vec::new());
         self.publishing.retry_deferred(&mut self.base);
         let is_done = tokio::select! {
             biased;

@@ -59,6 +59,11 @@ impl Handle {
         self.mailbox.closed().await;
     }
 
+    /// What is published may have to wait for a rate.
+    pub fn is_limited(&self) -> bool {
+        self.mailbox.is_limited()
+    }
+
     /// Two handles lead to the same task.
     pub fn same_topic(&self, other: &Handle) -> bool {
         self.mailbox.is_same(&other.mailbox)

@@ -91,6 +91,11 @@ pub(crate) struct Sender {
 pub(crate) struct Gate(Arc<Shared>);
 
 impl Gate {
+    /// Whether a rate holds for publishing.
+    pub(crate) fn set_limited(&self, is_limited: bool) {
+        self.0.is_limited.store(is_limited, Ordering::Relaxed);
+    }
+
     /// Whether connections with something to publish wait.
     pub(crate) fn hold(&self, held: bool) {
         if self.0.others.held.swap(held, Ordering::AcqRel) && !held {
@@ -116,6 +121,7 @@ struct Shared {
     consumers: Queued,
     others: Queued,
     closed: AtomicBool,
+    is_limited: AtomicBool,
 }
 
 /// How full a lane is.
@@ -164,6 +170,10 @@ impl Sender {
     /// Resolves when the topic's task has ended.
     pub(crate) async fn closed(&self) {
         self.others.closed().await;
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.shared.is_limited.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_same(&self, other: &Sender) -> bool {

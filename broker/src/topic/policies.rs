@@ -37,11 +37,14 @@ impl Topic {
     /// Holds publishing and delivery to the policies' rates.
     pub(super) fn set_rates(&mut self) {
         let policies = &self.base.policies;
-        let group = policies.resource_group.as_ref().map(|group| self.base.env.groups.join(group));
-        self.publishing.set_rate(policies.publish_rate, group.as_ref().map(|group| group.publishing.clone()));
+        let groups: Vec<_> =
+            policies.resource_groups.iter().map(|group| self.base.env.groups.join(group)).collect();
+        self.publishing
+            .set_rate(policies.publish_rate, groups.iter().map(|group| group.publishing.clone()).collect());
         // What is held back where nothing is stored would be lost.
-        let delivering = group.filter(|_| self.base.log.is_stored()).map(|group| group.delivering);
-        self.subscriptions.set_rate(policies.dispatch_rate, delivering);
+        let delivering =
+            groups.into_iter().filter(|_| self.base.log.is_stored()).map(|group| group.delivering);
+        self.subscriptions.set_rate(policies.dispatch_rate, delivering.collect());
     }
 }
 

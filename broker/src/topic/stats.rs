@@ -27,6 +27,9 @@ pub struct TopicStats {
     pub last_offload_success_time_stamp: u64,
     pub last_offload_failure_time_stamp: u64,
     pub publish_rate_limited_times: u64,
+    /// What waits for a rate now, and for whose.
+    #[serde(skip)]
+    pub throttled: Vec<String>,
     /// The lowest one of the subscriptions; 0 without a backlog.
     pub earliest_msg_publish_time_in_backlogs: u64,
     /// -1 without a backlog, or when it was not measured.

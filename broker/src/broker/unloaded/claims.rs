@@ -9,7 +9,7 @@ use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};
 
-use crate::broker::{BrokerService, peers};
+use crate::broker::BrokerService;
 use crate::namespace::{Asked, Cluster, Located, StoreError};
 use crate::trouble::Trouble;
 
@@ -92,8 +92,7 @@ async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreEr
     {
         let (namespace, local) = (topic.namespace(), encode(topic.local()));
         let path = format!("/lookup/v2/topic/persistent/{namespace}/{local}?authoritative=true");
-        if let Err(error) = peers::call(&service.environment, &broker.http_url, Method::GET, &path, "").await
-        {
+        if let Err(error) = service.peers.call(&broker, Method::GET, &path, "").await {
             tracing::debug!(%topic, %error, "have a bundle served");
         }
     }

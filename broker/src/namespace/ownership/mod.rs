@@ -39,12 +39,16 @@ use magnetar_common::topic_name::TopicName;
 use super::error::StoreError;
 
 /// The addresses of a broker, as clients and tools dial them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
     /// `pulsar://host:port`
     pub broker_url: String,
     /// `http://host:port`
     pub http_url: String,
+    /// `pulsar+ssl://host:port`
+    pub broker_url_tls: Option<String>,
+    /// `https://host:port`
+    pub http_url_tls: Option<String>,
 }
 
 /// What a lookup says besides the topic.

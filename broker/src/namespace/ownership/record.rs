@@ -46,20 +46,33 @@ pub(super) struct LeaderRecord {
 }
 
 impl BrokerRecord {
+    /// Its usual addresses.
+    pub(crate) fn addresses(&self) -> Owner {
+        Owner {
+            broker_url: self.pulsar_service_url.clone(),
+            http_url: self.web_service_url.clone(),
+            broker_url_tls: self.pulsar_service_url_tls.clone(),
+            http_url_tls: self.web_service_url_tls.clone(),
+        }
+    }
+
     /// The addresses for a client that named a listener, or none.
     pub(super) fn owner(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
-        pick(&self.pulsar_service_url, &self.web_service_url, &self.advertised_listeners, listener)
+        pick(self.addresses(), &self.advertised_listeners, listener)
     }
 
     /// The same for one that is to be asked next: its HTTP address is the one that brokers dial, who ask on behalf of clients.
     pub(super) fn to_ask(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
-        Ok(Owner { http_url: self.web_service_url.clone(), ..self.owner(listener)? })
+        let Owner { http_url, http_url_tls, .. } = self.addresses();
+        Ok(Owner { http_url, http_url_tls, ..self.owner(listener)? })
     }
 
     pub(super) fn bundle_owner(&self) -> BundleOwner {
         BundleOwner {
             native_url: self.pulsar_service_url.clone(),
             http_url: self.web_service_url.clone(),
+            native_url_tls: self.pulsar_service_url_tls.clone(),
+            http_url_tls: self.web_service_url_tls.clone(),
             advertised_listeners: self.advertised_listeners.clone(),
             ..BundleOwner::default()
         }
@@ -68,26 +81,36 @@ impl BrokerRecord {
 
 impl BundleOwner {
     pub(super) fn owner(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
-        pick(&self.native_url, &self.http_url, &self.advertised_listeners, listener)
+        let usual = Owner {
+            broker_url: self.native_url.clone(),
+            http_url: self.http_url.clone(),
+            broker_url_tls: self.native_url_tls.clone(),
+            http_url_tls: self.http_url_tls.clone(),
+        };
+        pick(usual, &self.advertised_listeners, listener)
     }
 }
 
 /// A listener need not have an HTTP address of its own.
 fn pick(
-    broker_url: &str,
-    http_url: &str,
+    usual: Owner,
     listeners: &BTreeMap<String, Listener>,
     name: Option<&str>,
 ) -> Result<Owner, StoreError> {
-    let usual = Owner { broker_url: broker_url.to_owned(), http_url: http_url.to_owned() };
     let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(usual) };
     let none = || {
         let reason = format!("the topic's broker has no listener '{name}'; use one that it advertises");
         StoreError::Invalid(reason)
     };
     let listener = listeners.get(name).ok_or_else(none)?;
-    let broker_url = listener.broker_service_url.clone().ok_or_else(none)?;
-    Ok(Owner { broker_url, http_url: listener.broker_http_url.clone().unwrap_or(usual.http_url) })
+    let broker_url_tls = listener.broker_service_url_tls.clone();
+    let broker_url = listener.broker_service_url.clone().or(broker_url_tls.clone()).ok_or_else(none)?;
+    Ok(Owner {
+        broker_url,
+        http_url: listener.broker_http_url.clone().unwrap_or(usual.http_url),
+        broker_url_tls,
+        http_url_tls: listener.broker_https_url.clone().or(usual.http_url_tls),
+    })
 }
 
 #[cfg(test)]

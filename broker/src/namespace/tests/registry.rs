@@ -45,7 +45,11 @@ async fn registry(loader: Loader) -> (Arc<TopicRegistry>, Arc<Loader>, Namespace
 }
 
 fn nowhere() -> Owner {
-    Owner { broker_url: "pulsar://localhost:1".into(), http_url: "http://localhost:2".into() }
+    Owner {
+        broker_url: "pulsar://localhost:1".into(),
+        http_url: "http://localhost:2".into(),
+        ..Owner::default()
+    }
 }
 
 fn loads(loader: &Loader) -> usize {

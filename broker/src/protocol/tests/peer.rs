@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use magnetar_common::Environment;
 use magnetar_common::clock::{ManualClock, SharedClock};
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
-use magnetar_common::net::Stream;
+use magnetar_common::net::{Link, Stream};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
 use magnetar_proto::pulsar::{Command, api};
@@ -47,8 +47,11 @@ impl Bench {
         bootstrap(&metadata, "standalone", &ClusterData::default(), 4).await.expect("a new cluster");
         let clock = ManualClock::new();
         let environment = Environment { clock: Arc::clone(&clock) as SharedClock, ..Environment::system() };
-        let advertised =
-            Owner { broker_url: "pulsar://127.0.0.1:6650".into(), http_url: "http://127.0.0.1:8080".into() };
+        let advertised = Owner {
+            broker_url: "pulsar://127.0.0.1:6650".into(),
+            http_url: "http://127.0.0.1:8080".into(),
+            ..Owner::default()
+        };
         let config = BrokerConfig::default();
         let service =
             Arc::new(BrokerService::alone(config, metadata, environment, advertised, Arc::new(NoTopics)));
@@ -66,7 +69,8 @@ impl Bench {
         let (reader, writer) = tokio::io::split(near);
         let stream = Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "peer".into() };
         let (groups, service) = (Arc::clone(&self.groups), Arc::clone(&self.service));
-        let served = tokio::spawn(serve(slow_clients, groups, service, stream));
+        let served =
+            tokio::spawn(serve(slow_clients, groups, service, stream, Link::plain("peer"), Duration::MAX));
         Peer { socket: far, buffer: BytesMut::new(), served }
     }
 

@@ -72,9 +72,10 @@ impl Publishing {
     }
 
     /// Holds to a rate, and to that of others as well.
-    pub(super) fn set_rate(&mut self, rate: Rate, shared: Option<Shared>) {
+    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
         self.throttle.set(rate);
         self.throttle.share(shared);
+        self.gate.set_limited(self.throttle.is_limited());
     }
 
     /// A producer is connected, or waits for exclusive access.
@@ -114,6 +115,9 @@ impl Publishing {
         stats.average_msg_size = self.incoming.average_size();
         stats.msg_chunk_published = self.chunks_published;
         stats.waiting_publishers = self.producers.waiting_len() as u32;
+        if self.waits_for_rate && !self.deferred.is_empty() {
+            stats.throttled.push(format!("publishing by {}", self.throttle.tightest("publishRate")));
+        }
         stats.topic_epoch = self.producers.topic_epoch;
         stats.last_publish_time_stamp = self.last_publish_ms;
         stats.publishers = self.producers.iter_mut().map(|producer| publisher(producer, now)).collect();

@@ -12,7 +12,7 @@ use crate::policies::ResourceGroup;
 pub struct ResourceGroups(Mutex<HashMap<String, Group>>);
 
 /// What the topics of a group share.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) publishing: Shared,
     pub(crate) delivering: Shared,
@@ -24,7 +24,10 @@ impl ResourceGroups {
         let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Those that no topic belongs to any more.
         groups.retain(|name, held| *name == group.name || held.publishing.is_held());
-        let held = groups.entry(group.name.clone()).or_default();
+        let held = groups.entry(group.name.clone()).or_insert_with_key(|name| Group {
+            publishing: Shared::named(name),
+            delivering: Shared::named(name),
+        });
         held.publishing.set(group.publish);
         held.delivering.set(group.dispatch);
         held.clone()

@@ -37,13 +37,13 @@ impl Allowance {
     }
 }
 
-/// A rate in messages, in bytes, in both, or none; and one that is shared with others.
+/// A rate in messages, in bytes, in both, or none; and those that are shared with others.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     rate: Rate,
     messages: Option<RateLimiter>,
     bytes: Option<RateLimiter>,
-    shared: Option<Shared>,
+    shared: Vec<Shared>,
 }
 
 /// One rate for all who hold it.
@@ -52,6 +52,8 @@ pub(crate) struct Shared(Arc<Mutex<Common>>);
 
 #[derive(Debug)]
 struct Common {
+    /// Of the resource group.
+    name: String,
     throttle: Throttle,
     /// As it was set. Others outside of this process may have a part of it.
     rate: Rate,
@@ -64,11 +66,15 @@ struct Common {
 impl Default for Common {
     fn default() -> Self {
         let (throttle, rate) = (Throttle::default(), Rate::default());
-        Common { throttle, rate, part: 1.0, spent: (0, 0), asked_at: None }
+        Common { name: String::new(), throttle, rate, part: 1.0, spent: (0, 0), asked_at: None }
     }
 }
 
 impl Shared {
+    pub(crate) fn named(name: &str) -> Self {
+        Shared(Arc::new(Mutex::new(Common { name: name.to_owned(), ..Common::default() })))
+    }
+
     /// Holds all of them to this rate from now on.
     pub(crate) fn set(&self, rate: Rate) {
         let mut common = self.lock();
@@ -127,19 +133,19 @@ impl Throttle {
         self.rate = rate;
     }
 
-    /// Holds to the rate of others as well, or not any more.
-    pub(crate) fn share(&mut self, shared: Option<Shared>) {
+    /// Holds to these rates of others as well, or not any more.
+    pub(crate) fn share(&mut self, shared: Vec<Shared>) {
         self.shared = shared;
     }
 
     pub(crate) fn is_limited(&self) -> bool {
-        self.rate.is_limited() || self.shared.as_ref().is_some_and(|shared| shared.lock().rate.is_limited())
+        self.rate.is_limited() || self.shared.iter().any(|shared| shared.lock().rate.is_limited())
     }
 
     pub(crate) fn allows(&self, now: Duration) -> Allowance {
         let left = |limiter: &Option<RateLimiter>| limiter.map_or(u64::MAX, |limiter| limiter.left(now));
         let own = Allowance { messages: left(&self.messages), bytes: left(&self.bytes) };
-        self.shared.as_ref().map_or(own, |shared| own.and(shared.lock().throttle.allows(now)))
+        self.shared.iter().fold(own, |own, shared| own.and(shared.lock().throttle.allows(now)))
     }
 
     pub(crate) fn spend(&mut self, messages: u64, bytes: u64, now: Duration) {
@@ -148,7 +154,7 @@ impl Throttle {
                 limiter.spend(amount, now);
             }
         }
-        if let Some(shared) = &self.shared {
+        for shared in &self.shared {
             let mut common = shared.lock();
             common.throttle.spend(messages, bytes, now);
             common.asked_at.get_or_insert(now);
@@ -156,11 +162,18 @@ impl Throttle {
         }
     }
 
+    /// Whose rate holds back longest: `own`, or a resource group's.
+    pub(crate) fn tightest(&self, own: &str) -> String {
+        let opens_at = self.opens_at();
+        let group = self.shared.iter().map(Shared::lock).find(|group| group.throttle.opens_at() >= opens_at);
+        group.map_or_else(|| own.to_owned(), |group| group.name.clone())
+    }
+
     /// When it is worth asking again after [`Self::allows`] gave nothing.
     pub(crate) fn opens_at(&self) -> Duration {
         let limiters = [&self.messages, &self.bytes].into_iter().flatten();
         let own = limiters.map(|limiter| limiter.opens_at(STEP)).max().unwrap_or_default();
-        self.shared.as_ref().map_or(own, |shared| own.max(shared.lock().throttle.opens_at()))
+        self.shared.iter().fold(own, |own, shared| own.max(shared.lock().throttle.opens_at()))
     }
 }
 
@@ -217,7 +230,7 @@ mod tests {
         shared.set(Rate { messages: Some(10), bytes: None, period: SECOND });
         let mut all: [Throttle; 2] = Default::default();
         all[1].set(Rate { messages: Some(3), bytes: None, period: SECOND });
-        all.iter_mut().for_each(|one| one.share(Some(shared.clone())));
+        all.iter_mut().for_each(|one| one.share(vec![shared.clone()]));
         assert_eq!(all.each_ref().map(|one| one.allows(SECOND).messages), [10, 3]);
         all[0].spend(8, 0, SECOND);
         assert_eq!(all.each_ref().map(|one| one.allows(SECOND).messages), [2, 2]);
@@ -229,7 +242,7 @@ mod tests {
     fn a_part_of_a_shared_rate_is_held_and_its_use_is_told() {
         let (shared, mut one) = (Shared::default(), Throttle::default());
         shared.set(Rate { messages: Some(100), bytes: None, period: SECOND });
-        one.share(Some(shared.clone()));
+        one.share(vec![shared.clone()]);
         one.spend(100, 0, SECOND * 100);
         assert_eq!(shared.used(SECOND * 101), 1.0, "since it is used");
         shared.set_part(0.5, SECOND * 101);

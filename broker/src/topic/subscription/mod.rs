@@ -88,7 +88,7 @@ impl Subscriptions {
     }
 
     /// Holds all of them together to a rate, and to that of others as well.
-    pub(super) fn set_rate(&mut self, rate: Rate, shared: Option<Shared>) {
+    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
         self.throttle.set(rate);
         self.throttle.share(shared);
     }

@@ -35,6 +35,13 @@ impl Subscriptions {
             let mark = subscription.cursor.mark_delete();
             let backlog_size = base.log.stored().map_or(0, |ml| ml.bytes_after(mark));
             let one = subscription_stats(subscription, list, backlog_size, now);
+            if subscription.resumes_at.is_some() && one.msg_backlog > 0 {
+                let rate = match subscription.throttle.opens_at() > self.throttle.opens_at() {
+                    true => "subscriptionDispatchRate".to_owned(),
+                    false => self.throttle.tightest("dispatchRate"),
+                };
+                stats.throttled.push(format!("subscription {:?} by {rate}", &*subscription.name));
+            }
             stats.msg_rate_out += one.msg_rate_out;
             stats.msg_throughput_out += one.msg_throughput_out;
             stats.bytes_out_counter += one.bytes_out_counter;

@@ -102,7 +102,7 @@ async fn a_message_larger_than_policies_allow_is_refused_and_the_next_is_not() {
 async fn topics_of_a_resource_group_have_its_rates_together() {
     let world = World::start().await;
     let group = ResourceGroup { name: "g".into(), publish: TEN, dispatch: Rate::default() };
-    let policies = TopicPolicies { resource_group: Some(group), ..TopicPolicies::default() };
+    let policies = TopicPolicies { resource_groups: vec![group], ..TopicPolicies::default() };
     let [one, other] = ["persistent://a/b/one", "persistent://c/d/other"];
     let (one, other) = (world.named(one).await, world.named(other).await);
     one.set_policies(policies.clone());
