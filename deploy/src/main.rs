@@ -11,23 +11,25 @@ mod bookie;
 mod broker;
 mod cli;
 mod client;
+mod login;
 mod metadata;
 mod output;
 mod perf;
+mod security;
 mod settings;
 mod standalone;
 mod surroundings;
 
 use std::process::ExitCode;
 
-use magnetar_common::{memory, open_files, telemetry};
+use magnetar_common::{open_files, telemetry};
 
 /// Below so many open files a service says at its start what its limit means: a few hundred clients are soon there.
 const FEW_OPEN_FILES: usize = 4096;
 
 fn main() -> ExitCode {
     let open_files_max = open_files::raise_limit();
-    warn_of_narrow_surroundings(open_files_max, memory::limit());
+    warn_of_few_open_files(open_files_max);
     let arguments = std::env::args_os().collect::<Vec<_>>();
     let command = match cli::parse(&arguments, surroundings::variable) {
         Ok(command) => command,
@@ -50,18 +52,12 @@ fn main() -> ExitCode {
 }
 
 /// For the log of a service, at its start.
-fn warn_of_narrow_surroundings(open_files_max: usize, memory_bytes: u64) {
+fn warn_of_few_open_files(open_files_max: usize) {
     if open_files_max < FEW_OPEN_FILES {
         let clients = open_files::Peers::Clients.most(open_files_max);
         telemetry::warn_early(format!(
             "only {open_files_max} files may be open, so at most {clients} clients are served; {}",
             open_files::ADVICE
-        ));
-    }
-    if memory_bytes < memory::COMFORTABLE_BYTES {
-        let (mib, comfortable) = (memory_bytes >> 20, memory::COMFORTABLE_BYTES >> 20);
-        telemetry::warn_early(format!(
-            "only {mib} MiB of memory: buffers and caches are smaller than usual; {comfortable} MiB are enough for all"
         ));
     }
 }

@@ -1,4 +1,4 @@
-//! What a command says on standard output and standard error, whoever listens there.
+//! What a command says on standard output and standard error.
 //!
 //! Called by: every command.
 //! Must never know: what is said. Nothing here panics or ends a service: a pipe may be closed, a disk full.
@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 use magnetar_common::telemetry;
 
-/// Whoever read our output wants no more, as `head` does. Not a failure: a command that meets it ends quietly.
+/// The reader of our output wants no more, as `head` does. Not a failure: a command that meets it ends quietly.
 #[derive(Debug, thiserror::Error)]
 #[error("standard output was closed")]
 pub(crate) struct Closed;
@@ -26,7 +26,7 @@ pub(crate) fn written(outcome: io::Result<()>) -> anyhow::Result<()> {
     }
 }
 
-/// Writes a service's ready line. Who serves does not wait for whoever reads that, nor end when nobody can.
+/// Writes a service's ready line. A service neither waits for its reader nor ends without one.
 pub(crate) fn ready(line: &str) {
     let line = format!("{line}\n");
     // One write for the whole line: it may share a pipe with the log.

@@ -1,4 +1,4 @@
-//! Environment variables as surroundings really set them: empty where somebody left one out, or made by Kubernetes.
+//! Environment variables as surroundings really set them: empty where an operator left one out, or made by Kubernetes.
 //!
 //! Called by: `main`, for the layers below the flags.
 //! Must never know: which flag a variable belongs to.
@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use magnetar_common::telemetry;
 
-/// The value that somebody gave to a variable. One that is passed over is told of in the log.
+/// The value that an operator gave to a variable. One that is passed over is told of in the log.
 pub(crate) fn variable(name: &str) -> Option<OsString> {
     let value = std::env::var_os(name)?;
     match meaning(&value.to_string_lossy()) {

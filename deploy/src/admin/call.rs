@@ -3,8 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use ureq::http::{HeaderValue, Request, header};
+
+use crate::login::Login;
 
 /// Brokers send clients on to the owner; more hops mean that they do not agree on who that is.
 const REDIRECTS_MAX: usize = 10;
@@ -23,6 +26,17 @@ pub(super) enum Method {
     Delete,
 }
 
+impl Method {
+    fn name(self) -> &'static str {
+        match self {
+            Method::Get => "GET",
+            Method::Put => "PUT",
+            Method::Post => "POST",
+            Method::Delete => "DELETE",
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) method: Method,
@@ -39,37 +53,42 @@ struct Answer {
 
 impl Call {
     /// Gives the body of a good answer. Blocks until it is there, at most two minutes a hop.
-    pub(super) fn send(&self, base: &str) -> Result<String> {
+    pub(super) fn send(&self, base: &str, login: &Login) -> Result<String> {
         let mut url = format!("{}{}", base.trim_end_matches('/'), self.path);
+        let authorization = login.credentials().read()?.header();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.send_to(&url).with_context(|| {
+            let agent = agent(&url, login)?;
+            let answer = self.send_to(&agent, &url, authorization.clone()).with_context(|| {
                 format!(
                     "{url} does not answer; check that a broker serves there, or name one with --admin-url"
                 )
             })?;
             match (answer.status, answer.location) {
                 (200..=299, _) => return Ok(answer.text),
-                (301 | 302 | 307 | 308, Some(location)) => url = location,
+                (301 | 302 | 307 | 308, Some(location)) => {
+                    ensure!(
+                        is_encrypted(&location) || !is_encrypted(&url),
+                        "the broker sends this call on to {location}, without TLS"
+                    );
+                    url = location;
+                }
                 (status, _) => bail!("{}", refusal(status, &answer.text)),
             }
         }
         bail!("the brokers send each other's callers in a circle; try again in a moment")
     }
 
-    fn send_to(&self, url: &str) -> Result<Answer> {
-        let config = ureq::Agent::config_builder()
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .timeout_global(Some(TIMEOUT));
-        let agent: ureq::Agent = config.build().into();
+    fn send_to(&self, agent: &ureq::Agent, url: &str, authorization: Option<HeaderValue>) -> Result<Answer> {
+        let mut request = Request::builder().method(self.method.name()).uri(url);
+        if let Some(value) = authorization {
+            request = request.header(header::AUTHORIZATION, value);
+        }
         let response = match (self.method, &self.body) {
-            (Method::Get, _) => agent.get(url).call(),
-            (Method::Delete, _) => agent.delete(url).call(),
-            (Method::Put, Some(body)) => agent.put(url).send_json(body),
-            (Method::Put, None) => agent.put(url).send_empty(),
-            (Method::Post, Some(body)) => agent.post(url).send_json(body),
-            (Method::Post, None) => agent.post(url).send_empty(),
+            (Method::Get | Method::Delete, _) => agent.run(request.body(())?),
+            (_, Some(body)) => {
+                agent.run(request.header(header::CONTENT_TYPE, "application/json").body(body.to_string())?)
+            }
+            (_, None) => agent.run(request.body("")?),
         }?;
         let location = response.headers().get("location").and_then(|value| value.to_str().ok());
         Ok(Answer {
@@ -78,6 +97,22 @@ impl Call {
             text: response.into_body().into_with_config().limit(ANSWER_BYTES_MAX).read_to_string()?,
         })
     }
+}
+
+fn is_encrypted(url: &str) -> bool {
+    url.to_ascii_lowercase().starts_with("https://")
+}
+
+fn agent(url: &str, login: &Login) -> Result<ureq::Agent> {
+    let mut config = ureq::Agent::config_builder()
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .max_redirects_will_error(false)
+        .timeout_global(Some(TIMEOUT));
+    if is_encrypted(url) {
+        config = config.tls_config(login.tls()?.for_https()?);
+    }
+    Ok(config.build().into())
 }
 
 /// Pulsar's brokers put the reason into JSON.
@@ -92,12 +127,7 @@ fn refusal(status: u16, text: &str) -> String {
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let method = match self.method {
-            Method::Get => "GET",
-            Method::Put => "PUT",
-            Method::Post => "POST",
-            Method::Delete => "DELETE",
-        };
+        let method = self.method.name();
         write!(f, "{method} {}", self.path)?;
         self.body.as_ref().map_or(Ok(()), |body| write!(f, " {body}"))
     }

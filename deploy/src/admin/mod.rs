@@ -15,6 +15,7 @@ use clap::{ArgMatches, Command, FromArgMatches};
 use self::call::Call;
 pub(crate) use self::output::Output;
 use self::verb::Verb;
+use crate::login::Login;
 
 /// What was asked for, ready to be sent.
 #[derive(Debug)]
@@ -27,8 +28,8 @@ pub(crate) struct Request {
 impl Request {
     /// Sends the request to the broker at `base` (e.g. `http://127.0.0.1:8080`), follows it to the broker that owns what
     /// it is about, and gives the text to print. Blocks. Not retried: the caller decides whether to ask again.
-    pub(crate) fn run(&self, base: &str, output: Output) -> anyhow::Result<String> {
-        let answer = self.call.send(base).map_err(|error| error.context(self.what.clone()))?;
+    pub(crate) fn run(&self, base: &str, login: &Login, output: Output) -> anyhow::Result<String> {
+        let answer = self.call.send(base, login).map_err(|error| error.context(self.what.clone()))?;
         Ok(output.text(&answer))
     }
 }

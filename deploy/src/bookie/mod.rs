@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use magnetar_bookie::Bookie;
+use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::{Environment, cluster};
 use magnetar_ledger::replication::Settings;
@@ -20,6 +21,7 @@ use magnetar_proto::bookkeeper::BookieId;
 
 use self::recovery::Recovery;
 use crate::metadata;
+use crate::security::Security;
 use crate::standalone::StopSignals;
 
 /// For a stop in order: below the 30 s after which service managers kill. What is cut short is replayed at the next start.
@@ -31,6 +33,7 @@ pub(crate) struct Config {
     pub(crate) metadata: metadata::Settings,
     /// Directories, and all that has nothing to do with the cluster.
     pub(crate) bookie: magnetar_bookie::Config,
+    pub(crate) security: Security,
     pub(crate) bind: IpAddr,
     pub(crate) port: u16,
     pub(crate) grpc_port: Option<u16>,
@@ -58,6 +61,7 @@ impl Role {
     /// serves and is announced. After an error the process should end.
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let env = Environment::system();
+        config.security.check_own_role(&CredentialsFrom::Nowhere, &env).await?;
         let etcd = config.metadata.config("bookie")?;
         let store = metadata::connect(&etcd, &env).await?;
         cluster::initialize(&store, &*env.random).await.context("metadata store")?;
@@ -75,9 +79,13 @@ impl Role {
             bookie_id: config.bookie_id,
             rack: config.rack,
             lease_ttl: config.session_timeout,
+            tls: config.security.tls,
+            tls_required: config.security.tls_required,
+            auth: config.security.auth,
             ..config.bookie
         };
-        let client = Client::new(store.clone(), env.clone(), ClientConfig::default()).await?;
+        let client = ClientConfig { tls: config.security.peer_tls, ..Default::default() };
+        let client = Client::new(store.clone(), env.clone(), client).await?;
         let bookie = start::start(bookie, &store, &env, &client, emptied).await?;
         let recovery = match config.auto_recovery {
             Some(settings) => Some(Recovery::start(client, &bookie, settings).await?),

@@ -8,12 +8,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use magnetar_broker::config::{BrokerConfig, Membership};
+use magnetar_broker::broker::BrokerService;
+use magnetar_broker::config::{BrokerConfig, Membership, TlsPorts};
 use magnetar_broker::service::Broker;
+use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::{Environment, cluster};
 
 use crate::bookie::address;
 use crate::metadata;
+use crate::security::Security;
 use crate::standalone::StopSignals;
 
 /// For a stop in order, bundles handed over: below the 30 s after which service managers kill.
@@ -36,6 +39,9 @@ pub(crate) struct Config {
     pub(crate) ledger_entries_max: u64,
     pub(crate) ledger_age_max: Duration,
     pub(crate) idle_topics: Duration,
+    pub(crate) tls: Option<TlsPorts>,
+    pub(crate) security: Security,
+    pub(crate) own_credentials: CredentialsFrom,
 }
 
 /// A running broker.
@@ -57,6 +63,11 @@ impl Role {
             config.ack_quorum
         );
         let env = Environment::system();
+        anyhow::ensure!(
+            !config.security.tls_required || config.security.peer_tls.is_some(),
+            "--tls-required needs --tls-ca: brokers call each other"
+        );
+        config.security.check_own_role(&config.own_credentials, &env).await?;
         let etcd = config.metadata.config("broker")?;
         let store = metadata::connect(&etcd, &env).await?;
         cluster::initialize(&store, &*env.random).await.context("metadata store")?;
@@ -79,9 +90,13 @@ impl Role {
             ledger_entries_max: config.ledger_entries_max,
             ledger_age_max: config.ledger_age_max,
             idle_topics: Some(config.idle_topics),
+            tls: config.tls,
+            auth: config.security.auth,
+            peer_tls: config.security.peer_tls.clone(),
+            peer_credentials: config.own_credentials,
             ..BrokerConfig::default()
         };
-        let client = magnetar_ledger::ClientConfig::default();
+        let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("ledger client")?;
         let broker = Broker::start(broker, store, ledgers, env).await.context("broker")?;
@@ -90,8 +105,7 @@ impl Role {
 
     /// The line that tells scripts where to connect.
     pub(crate) fn ready_line(&self) -> String {
-        let advertised = &self.broker.service().advertised;
-        format!("magnetar broker ready broker={} http={}", advertised.broker_url, advertised.http_url)
+        format!("magnetar broker ready {}", addresses(self.broker.service()))
     }
 
     /// Serves until SIGTERM or SIGINT, then hands its bundles over and stops.
@@ -106,4 +120,17 @@ impl Role {
         }
         Ok(())
     }
+}
+
+/// The addresses in the ready line of a broker.
+pub(crate) fn addresses(broker: &BrokerService) -> String {
+    let told = &broker.advertised;
+    let mut line = format!("broker={} http={}", told.broker_url, told.http_url);
+    if let (Some(binary), Some(https)) = (&told.broker_url_tls, &told.http_url_tls) {
+        line.push_str(&format!(" broker-tls={binary} https={https}"));
+        if broker.config.tls.as_ref().is_some_and(|tls| tls.quic) {
+            line.push_str(&format!(" quic={}", binary.replacen("+ssl", "+quic", 1)));
+        }
+    }
+    line
 }

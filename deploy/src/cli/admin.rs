@@ -3,6 +3,7 @@
 //! Called by: the command line. Must never know: what a verb means; [`crate::admin`] does.
 
 use crate::admin::{Output, Request};
+use crate::login::Login;
 use crate::output;
 
 /// Flags of `magnetar admin`.
@@ -22,12 +23,14 @@ pub(crate) struct Args {
     output: Output,
     #[command(subcommand)]
     request: Request,
+    #[command(flatten)]
+    login: Login,
 }
 
 /// Sends one request and prints its answer.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    let Args { admin_url, output, request } = args;
-    let text = tokio::task::spawn_blocking(move || request.run(&admin_url, output)).await??;
+    let Args { admin_url, output, request, login } = args;
+    let text = tokio::task::spawn_blocking(move || request.run(&admin_url, &login, output)).await??;
     if !text.is_empty() {
         output::print(&text)?;
     }

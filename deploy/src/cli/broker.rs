@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use magnetar_broker::config::BrokerConfig;
 use magnetar_common::address::{Host, ServiceUrl};
+use magnetar_common::identity::CredentialsFrom;
 
 use crate::broker::{Config, Role};
 use crate::standalone::StopSignals;
@@ -34,7 +35,7 @@ pub(crate) struct Args {
     /// Host that clients and other brokers dial, where it differs from the address listened on
     #[arg(long, value_name = "HOST")]
     advertise: Option<Host>,
-    /// Further addresses for clients that ask for them by name: name=pulsar://host:port
+    /// Further addresses for clients that ask for them by name: name=pulsar://host:port, name=pulsar+ssl://host:port
     #[arg(long, value_delimiter = ',', value_parser = listener, value_name = "NAME=URL")]
     listeners: Vec<(String, String)>,
     /// Seconds of silence after which other brokers take this one's bundles (etcd takes 2 at least)
@@ -59,11 +60,22 @@ pub(crate) struct Args {
     /// Topics without clients leave memory after about this time (ms, s, m, h)
     #[arg(long, default_value = "5m", value_parser = super::units::some_time, value_name = "TIME")]
     idle_topics: Duration,
+    /// File with the token of a superuser, which this broker shows to others instead of its certificate
+    #[arg(long, value_name = "FILE")]
+    auth_own_token: Option<PathBuf>,
+    #[command(flatten)]
+    memory: super::memory::Args,
+    #[command(flatten)]
+    tls_ports: super::security::Ports,
+    #[command(flatten)]
+    security: super::security::Args,
 }
 
 fn listener(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, url)) if !name.is_empty() && url.starts_with("pulsar://") => {
+        Some((name, url))
+            if !name.is_empty() && (url.starts_with("pulsar://") || url.starts_with("pulsar+ssl://")) =>
+        {
             let url = url.parse::<ServiceUrl>().map_err(|error| error.to_string())?;
             Ok((name.into(), url.to_string()))
         }
@@ -71,18 +83,33 @@ fn listener(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// A name may have an address with TLS and one without. Of two of a kind the later one counts.
+fn by_name(listeners: Vec<(String, String)>) -> BTreeMap<String, String> {
+    let mut named = BTreeMap::new();
+    for (name, url) in listeners {
+        named.entry(name).and_modify(|urls| *urls = format!("{url},{urls}")).or_insert(url);
+    }
+    named
+}
+
 /// Starts the broker, prints the ready line, and serves until a signal.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     magnetar_common::telemetry::init();
     let mut signals = StopSignals::install()?;
+    args.memory.apply();
+    let security = args.security.checked()?;
+    security.warn_if_open(args.bind);
     let config = Config {
+        tls: args.tls_ports.with(&security)?,
+        security,
+        own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),
         metadata: args.metadata.into(),
         cluster: args.cluster,
         bind: args.bind,
         broker_port: args.broker_port,
         http_port: args.http_port,
         advertise: args.advertise.map(|host| host.to_string()),
-        listeners: args.listeners.into_iter().collect::<BTreeMap<_, _>>(),
+        listeners: by_name(args.listeners),
         lease: Duration::from_secs(args.lease),
         ensemble: args.ensemble,
         write_quorum: args.write_quorum,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use magnetar_common::Environment;
 
 use crate::client::{Batching, Client, Consumer, Message, Producer, SubType, Subscribe};
+use crate::login::Login;
 use crate::output;
 use crate::standalone::StopSignals;
 
@@ -27,6 +28,16 @@ const QUEUE: u32 = 1000;
 pub(crate) struct Args {
     #[command(subcommand)]
     verb: Verb,
+    /// Where the cluster is: pulsar://, pulsar+ssl:// or pulsar+quic://
+    #[arg(
+        long,
+        global = true,
+        default_value = "pulsar://127.0.0.1:6650",
+        env = "MAGNETAR_CLIENT_SERVICE_URL"
+    )]
+    service_url: String,
+    #[command(flatten)]
+    login: Login,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -53,9 +64,6 @@ struct ProduceArgs {
     /// Key of every message
     #[arg(short, long)]
     key: Option<String>,
-    /// Where the cluster is
-    #[arg(long, default_value = "pulsar://127.0.0.1:6650", env = "MAGNETAR_CLIENT_SERVICE_URL")]
-    service_url: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -74,9 +82,6 @@ struct ConsumeArgs {
     /// Where a new subscription begins
     #[arg(short, long, default_value = "latest")]
     position: Position,
-    /// Where the cluster is
-    #[arg(long, default_value = "pulsar://127.0.0.1:6650", env = "MAGNETAR_CLIENT_SERVICE_URL")]
-    service_url: String,
 }
 
 /// A subscription type, as typed.
@@ -109,15 +114,17 @@ pub(super) enum Position {
 
 /// Runs the verb to its end, or until a signal.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    match args.verb {
-        Verb::Produce(args) => produce(args).await,
-        Verb::Consume(args) => consume(args).await,
-    }
+    let client = Client::new(&args.service_url, &args.login, Environment::system())?;
+    let outcome = match args.verb {
+        Verb::Produce(args) => produce(&client, args).await,
+        Verb::Consume(args) => consume(&client, args).await,
+    };
+    client.close().await;
+    outcome
 }
 
-async fn produce(args: ProduceArgs) -> anyhow::Result<()> {
+async fn produce(client: &Client, args: ProduceArgs) -> anyhow::Result<()> {
     let payloads = payloads(&args)?;
-    let client = Client::new(&args.service_url, Environment::system())?;
     let mut producers = Vec::new();
     for partition in client.partitions(&args.topic).await? {
         producers.push(client.producer::<()>(&partition, BATCHING).await?);
@@ -192,8 +199,7 @@ fn lines(source: impl Read) -> std::io::Result<Vec<Bytes>> {
     }
 }
 
-async fn consume(args: ConsumeArgs) -> anyhow::Result<()> {
-    let client = Client::new(&args.service_url, Environment::system())?;
+async fn consume(client: &Client, args: ConsumeArgs) -> anyhow::Result<()> {
     let mut consumers = VecDeque::new();
     for topic in client.partitions(&args.topic).await? {
         let subscribe = Subscribe {

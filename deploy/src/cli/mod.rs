@@ -7,9 +7,12 @@ mod admin;
 mod bookie;
 mod broker;
 mod client;
+mod memory;
 mod metadata;
 mod perf;
+mod security;
 mod standalone;
+mod token;
 mod units;
 
 use std::ffi::{OsStr, OsString};
@@ -47,6 +50,9 @@ pub(crate) enum Command {
     Client(client::Args),
     /// Measure throughput and latency
     Perf(perf::Args),
+    /// Make keys and tokens for authentication
+    #[command(subcommand)]
+    Token(token::Verb),
     /// Print what makes a shell complete these commands
     Completions {
         /// Which shell
@@ -190,6 +196,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Admin(args) => admin::run(args).await,
         Command::Client(args) => client::run(args).await,
         Command::Perf(args) => perf::run(args).await,
+        Command::Token(verb) => token::run(verb),
         Command::Completions { shell } => completions(shell),
     }?;
     Ok(ExitCode::SUCCESS)

@@ -1,9 +1,12 @@
 //! `magnetar perf`: the flags of the load generator.
 
+use magnetar_common::Environment;
+
 use std::time::Duration;
 
 use super::client::{Kind, Position};
-use crate::client::Batching;
+use crate::client::{Batching, Client};
+use crate::login::Login;
 use crate::perf::{self, ConsumeConfig, Limits, ProduceConfig, Target};
 
 /// Flags of `magnetar perf`.
@@ -11,6 +14,16 @@ use crate::perf::{self, ConsumeConfig, Limits, ProduceConfig, Target};
 pub(crate) struct Args {
     #[command(subcommand)]
     verb: Verb,
+    /// Where the cluster is: pulsar://, pulsar+ssl:// or pulsar+quic://
+    #[arg(
+        long,
+        global = true,
+        default_value = "pulsar://127.0.0.1:6650",
+        env = "MAGNETAR_CLIENT_SERVICE_URL"
+    )]
+    service_url: String,
+    #[command(flatten)]
+    login: Login,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -40,9 +53,6 @@ struct Common {
     /// Print the summary as one JSON object on standard output; the periodic lines go to standard error
     #[arg(long)]
     json: bool,
-    /// Where the cluster is
-    #[arg(long, default_value = "pulsar://127.0.0.1:6650", env = "MAGNETAR_CLIENT_SERVICE_URL")]
-    service_url: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -126,36 +136,45 @@ fn seconds(text: &str) -> Result<f64, String> {
 
 /// Runs the measurement and prints its summary.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    match args.verb {
+    let client = Client::new(&args.service_url, &args.login, Environment::system())?;
+    let outcome = match args.verb {
         Verb::Produce(args) => {
             let (target, limits) = split(&args.common);
             let (batching, batch_delay) = args.batching();
-            perf::produce(ProduceConfig {
-                target,
-                limits,
-                rate: args.rate,
-                size: args.size as usize,
-                producers: args.producers,
-                batching,
-                batch_delay,
-                max_outstanding: args.max_outstanding as usize,
-            })
+            perf::produce(
+                &client,
+                ProduceConfig {
+                    target,
+                    limits,
+                    rate: args.rate,
+                    size: args.size as usize,
+                    producers: args.producers,
+                    batching,
+                    batch_delay,
+                    max_outstanding: args.max_outstanding as usize,
+                },
+            )
             .await
         }
         Verb::Consume(args) => {
             let (target, limits) = split(&args.common);
-            perf::consume(ConsumeConfig {
-                target,
-                limits,
-                subscription: args.subscription,
-                kind: args.kind.into(),
-                from_earliest: args.position == Position::Earliest,
-                consumers: args.consumers,
-                queue: args.receiver_queue,
-            })
+            perf::consume(
+                &client,
+                ConsumeConfig {
+                    target,
+                    limits,
+                    subscription: args.subscription,
+                    kind: args.kind.into(),
+                    from_earliest: args.position == Position::Earliest,
+                    consumers: args.consumers,
+                    queue: args.receiver_queue,
+                },
+            )
             .await
         }
-    }
+    };
+    client.close().await;
+    outcome
 }
 
 fn split(common: &Common) -> (Target, Limits) {
@@ -168,7 +187,7 @@ fn split(common: &Common) -> (Target, Limits) {
         duration: (common.duration > 0.0).then(|| Duration::from_secs_f64(common.duration)),
         warmup: Duration::from_secs_f64(common.warmup),
     };
-    (Target { service_url: common.service_url.clone(), topics, json: common.json }, limits)
+    (Target { topics, json: common.json }, limits)
 }
 
 impl ProduceArgs {

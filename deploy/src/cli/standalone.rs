@@ -37,6 +37,12 @@ pub(crate) struct Args {
     /// Name of the cluster that the first start creates
     #[arg(long, default_value = "standalone", value_name = "NAME")]
     pub(super) cluster: String,
+    #[command(flatten)]
+    memory: super::memory::Args,
+    #[command(flatten)]
+    tls_ports: super::security::Ports,
+    #[command(flatten)]
+    security: super::security::Args,
 }
 
 /// Starts everything, prints the ready line, and serves until a signal or a failure.
@@ -50,7 +56,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     magnetar_common::telemetry::init();
     let mut signals = StopSignals::install()?;
+    args.memory.apply();
+    let security = args.security.checked()?;
+    security.warn_if_open(args.bind);
     let config = Config {
+        tls: args.tls_ports.with(&security)?,
+        auth: security.auth,
         data_dir: args.data_dir,
         bind: args.bind,
         broker_port: args.broker_port,

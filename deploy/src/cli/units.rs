@@ -12,13 +12,13 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     parsed.ok_or_else(|| "use a whole number with B, KiB, MiB, GiB or TiB, as in 64MiB".to_owned())
 }
 
-/// A time: `500ms`, `30s`, `15m`, `12h`.
+/// A time: `500ms`, `30s`, `15m`, `12h`, `30d`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
+    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
     let millis = |unit: &str| units.iter().find(|(name, _)| *name == unit).map(|(_, millis)| *millis);
     let parsed = split(text).and_then(|(number, unit)| number.checked_mul(millis(unit)?));
     let parsed = parsed.map(Duration::from_millis);
-    parsed.ok_or_else(|| "use a whole number with ms, s, m or h, as in 30s".to_owned())
+    parsed.ok_or_else(|| "use a whole number with ms, s, m, h or d, as in 30s".to_owned())
 }
 
 /// The same, and not nothing.

@@ -1,4 +1,4 @@
-//! One TCP connection: handshake, a reading task that routes frames, a writing task that sends whatever has queued.
+//! One connection: handshake, a reading task that routes frames, a writing task that sends whatever has queued.
 //!
 //! Called by: lookups, producers and consumers, which share connections.
 //! Must never know: what a message contains.
@@ -9,16 +9,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_common::Environment;
+use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::{ReadHalf, Stream, WriteHalf};
 use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{CommandConnect, CommandConnected, CommandMessage, CommandPong};
+use magnetar_proto::pulsar::api::{
+    AuthData, CommandAuthResponse, CommandConnect, CommandConnected, CommandMessage, CommandPong,
+};
 use magnetar_proto::pulsar::frame::{self, Decoder, FRAME_PADDING, Frame, MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use super::ClientError;
+use super::transport::Transport;
 
 /// The newest protocol version there is; the broker answers with the lower of both.
 const PROTOCOL_VERSION: i32 = 21;
@@ -66,6 +69,7 @@ struct Shared {
     routes: Mutex<Routes>,
     next_id: AtomicU64,
     max_message_bytes: usize,
+    credentials: CredentialsFrom,
 }
 
 /// Who waits for which frame. The channels hold at most what the broker may send: a receipt a message in flight, a
@@ -82,16 +86,23 @@ struct Routes {
 impl Connection {
     /// Dials `address` and completes the handshake.
     pub(super) async fn open(
-        env: &Environment,
+        transport: &Transport,
+        credentials: &CredentialsFrom,
         address: &str,
         proxied_broker: Option<&str>,
     ) -> Result<Self, ClientError> {
-        let refused = |reason: String| ClientError::Connect { address: address.to_owned(), reason };
+        let refused = |error: std::io::Error| {
+            let (address, reason) = (address.to_owned(), error.to_string());
+            match error.kind() {
+                std::io::ErrorKind::InvalidData => ClientError::Tls { address, reason },
+                _ => ClientError::Connect { address, reason },
+            }
+        };
+        let auth = auth_data(credentials)?;
         let connect = async {
-            let Stream { mut reader, mut writer, .. } =
-                env.network.connect(address).await.map_err(|error| refused(error.to_string()))?;
+            let Stream { mut reader, mut writer, .. } = transport.open(address).await.map_err(refused)?;
             let mut buffer = BytesMut::new();
-            let connected = handshake(&mut reader, &mut writer, &mut buffer, proxied_broker).await?;
+            let connected = handshake(&mut reader, &mut writer, &mut buffer, auth, proxied_broker).await?;
             Ok((reader, writer, buffer, connected))
         };
         let (reader, writer, buffer, connected) = tokio::time::timeout(ANSWER_TIMEOUT, connect)
@@ -99,6 +110,7 @@ impl Connection {
             .unwrap_or_else(|_| Err(ClientError::Timeout(ANSWER_TIMEOUT.as_secs())))?;
         let announced = connected.max_message_size.and_then(|size| usize::try_from(size).ok());
         let shared = Arc::new(Shared {
+            credentials: credentials.clone(),
             outbox: Mutex::default(),
             wake_writer: Notify::new(),
             routes: Mutex::default(),
@@ -226,6 +238,14 @@ impl Shared {
                 drop(routes);
                 self.queue(|out| frame::encode(Command::Pong(CommandPong {}), out));
             }
+            Command::AuthChallenge(_) => {
+                drop(routes);
+                let answer = CommandAuthResponse {
+                    response: Some(auth_data(&self.credentials)?),
+                    ..Default::default()
+                };
+                self.queue(|out| frame::encode(answer.into(), out));
+            }
             Command::CloseProducer(close) => drop(routes.producers.remove(&close.producer_id)),
             Command::CloseConsumer(close) => drop(routes.consumers.remove(&close.consumer_id)),
             Command::Error(refused) => {
@@ -267,10 +287,23 @@ fn answered_request(command: &Command) -> Option<u64> {
     }
 }
 
+fn auth_data(credentials: &CredentialsFrom) -> Result<AuthData, ClientError> {
+    let credentials = credentials.read().map_err(|error| ClientError::Credentials(error.to_string()))?;
+    let (method, data) = credentials.method();
+    Ok(AuthData { auth_method_name: Some(method.into()), auth_data: Some(Bytes::copy_from_slice(data)) })
+}
+
+async fn write(writer: &mut WriteHalf, bytes: &[u8]) -> std::io::Result<()> {
+    writer.write_all(bytes).await?;
+    // TLS may hold a part back.
+    writer.flush().await
+}
+
 async fn handshake(
     reader: &mut ReadHalf,
     writer: &mut WriteHalf,
     buffer: &mut BytesMut,
+    auth: AuthData,
     proxied_broker: Option<&str>,
 ) -> Result<CommandConnected, ClientError> {
     let lost = |error: std::io::Error| ClientError::Lost(error.to_string());
@@ -278,11 +311,13 @@ async fn handshake(
     let connect = CommandConnect {
         client_version: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),
         protocol_version: Some(PROTOCOL_VERSION),
+        auth_method_name: auth.auth_method_name,
+        auth_data: auth.auth_data,
         proxy_to_broker_url: proxied_broker.map(str::to_owned),
         ..Default::default()
     };
     frame::encode(Command::Connect(Box::new(connect)), &mut out);
-    writer.write_all(&out).await.map_err(lost)?;
+    write(writer, &out).await.map_err(lost)?;
     let mut decoder = Decoder::new(MAX_FRAME_SIZE);
     loop {
         match decoder.decode(buffer).map_err(|error| ClientError::Protocol(error.to_string()))? {
@@ -328,7 +363,7 @@ async fn write_all(shared: Arc<Shared>, mut writer: WriteHalf) {
             let mut outbox = shared.outbox.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::swap(&mut *outbox, &mut taken);
         }
-        if let Err(error) = writer.write_all(&taken).await {
+        if let Err(error) = write(&mut writer, &taken).await {
             shared.close(ClientError::Lost(error.to_string()));
             return;
         }

@@ -105,7 +105,7 @@ impl Consumer {
     }
 
     /// Acknowledges only the first `messages` of an entry's messages, as [`Consumer::ack`] does: the others are delivered
-    /// to whoever comes next.
+    /// to the next consumer.
     pub(crate) fn ack_first(&mut self, entry: &Entry, messages: usize) {
         self.acks.push(MessageIdData {
             ack_set: entry.remaining_after(messages),

@@ -11,7 +11,13 @@ pub(crate) enum ClientError {
     /// The service URL cannot be used.
     #[error("service URL {url}: {reason}")]
     Url { url: String, reason: &'static str },
-    /// No TCP connection.
+    /// The file of a token or a password cannot be used.
+    #[error("{0}")]
+    Credentials(String),
+    /// The TLS handshake failed.
+    #[error("TLS with {address}: {reason}: check the port, the host's name and --tls-ca")]
+    Tls { address: String, reason: String },
+    /// No connection.
     #[error("connection to {address}: {reason}: is the broker running there?")]
     Connect { address: String, reason: String },
     /// The connection ended; what was in flight may or may not have been stored.

@@ -11,6 +11,7 @@ use magnetar_proto::pulsar::api::{
 
 use super::ClientError;
 use super::connection::Connection;
+use super::url::Scheme;
 
 /// Redirects followed before giving up; the same as the official clients.
 pub(super) const REDIRECTS_MAX: usize = 20;
@@ -53,6 +54,7 @@ pub(super) async fn lookup(
     connection: &Connection,
     topic: &str,
     authoritative: bool,
+    scheme: Scheme,
 ) -> Result<Answer, ClientError> {
     use command_lookup_topic_response::LookupType;
     let ask = |request_id| {
@@ -69,8 +71,13 @@ pub(super) async fn lookup(
     if answer.response() == LookupType::Failed {
         return Err(ClientError::refused(answer.error() as i32, answer.message().to_owned()));
     }
+    // QUIC is served at the address of TLS.
+    let broker =
+        if scheme == Scheme::Plain { &answer.broker_service_url } else { &answer.broker_service_url_tls };
+    let unnamed =
+        || ClientError::Protocol(format!("the broker of {topic} has no address of this URL's kind"));
     Ok(Answer {
-        broker: answer.broker_service_url().to_owned(),
+        broker: broker.clone().ok_or_else(unnamed)?,
         is_final: answer.response() == LookupType::Connect,
         authoritative: answer.authoritative(),
         through_proxy: answer.proxy_through_service_url(),

@@ -10,6 +10,7 @@ mod consumer;
 mod error;
 mod lookup;
 mod producer;
+mod transport;
 mod url;
 
 #[cfg(test)]
@@ -19,6 +20,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use magnetar_common::Environment;
+use magnetar_common::identity::CredentialsFrom;
 use tokio::sync::Mutex;
 
 pub(crate) use self::batcher::{Batching, Message};
@@ -26,9 +28,11 @@ use self::connection::Connection;
 pub(crate) use self::consumer::{Consumer, Entry, SubType, Subscribe};
 pub(crate) use self::error::ClientError;
 pub(crate) use self::producer::{Producer, Receipt};
-use self::url::ServiceUrl;
+use self::transport::Transport;
+use self::url::{Scheme, ServiceUrl};
+use crate::login::Login;
 
-/// Which TCP connection a topic needs: where to dial, and for which broker behind a proxy.
+/// Which connection a topic needs: where to dial, and for which broker behind a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Route {
     dial: String,
@@ -40,13 +44,22 @@ struct Route {
 pub(crate) struct Client {
     env: Environment,
     service: ServiceUrl,
+    transport: Arc<Transport>,
+    credentials: CredentialsFrom,
     connections: Arc<Mutex<HashMap<Route, Connection>>>,
 }
 
 impl Client {
     /// A client of the cluster behind `service_url` (`pulsar://host:6650`). Nothing is dialled yet.
-    pub(crate) fn new(service_url: &str, env: Environment) -> Result<Self, ClientError> {
-        Ok(Self { env, service: service_url.parse()?, connections: Arc::default() })
+    pub(crate) fn new(service_url: &str, login: &Login, env: Environment) -> anyhow::Result<Self> {
+        let service: ServiceUrl = service_url.parse()?;
+        let transport = Arc::new(Transport::new(service.scheme, env.network.clone(), login)?);
+        Ok(Self { env, service, transport, credentials: login.credentials(), connections: Arc::default() })
+    }
+
+    /// Before the process ends: over QUIC brokers would otherwise wait for it.
+    pub(crate) async fn close(&self) {
+        self.transport.close().await;
     }
 
     /// The names that a topic consists of: its partitions, or itself. Asks the broker, which may create the topic.
@@ -85,7 +98,7 @@ impl Client {
         let mut authoritative = false;
         for _ in 0..lookup::REDIRECTS_MAX {
             let connection = self.connection(route.clone()).await?;
-            let answer = lookup::lookup(&connection, topic, authoritative).await?;
+            let answer = lookup::lookup(&connection, topic, authoritative, self.service.scheme).await?;
             let broker = answer.broker.parse::<ServiceUrl>()?.address().to_owned();
             route = if answer.through_proxy {
                 Route { dial: self.service.address().to_owned(), proxied_broker: Some(broker) }
@@ -93,11 +106,20 @@ impl Client {
                 Route { dial: broker, proxied_broker: None }
             };
             if answer.is_final {
-                return self.connection(route).await;
+                // Over QUIC each producer and consumer has a stream, so that none waits for a packet of another.
+                return match self.service.scheme {
+                    Scheme::Quic => self.open(&route).await,
+                    Scheme::Plain | Scheme::Tls => self.connection(route).await,
+                };
             }
             authoritative = answer.authoritative;
         }
         Err(ClientError::Protocol(format!("lookup of {topic} was redirected too often")))
+    }
+
+    async fn open(&self, route: &Route) -> Result<Connection, ClientError> {
+        Connection::open(&self.transport, &self.credentials, &route.dial, route.proxied_broker.as_deref())
+            .await
     }
 
     async fn connection(&self, route: Route) -> Result<Connection, ClientError> {
@@ -105,7 +127,7 @@ impl Client {
         if let Some(connection) = connections.get(&route).filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
         }
-        let connection = Connection::open(&self.env, &route.dial, route.proxied_broker.as_deref()).await?;
+        let connection = self.open(&route).await?;
         connections.insert(route, connection.clone());
         Ok(connection)
     }

@@ -86,7 +86,7 @@ impl Peer {
 async fn listen() -> (TcpListener, String, Client) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("pulsar://{}", listener.local_addr().unwrap());
-    let client = Client::new(&url, Environment::system()).unwrap();
+    let client = Client::new(&url, &Default::default(), Environment::system()).unwrap();
     (listener, url, client)
 }
 

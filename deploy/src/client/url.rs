@@ -1,4 +1,4 @@
-//! Service URLs: `pulsar://host[:port]`.
+//! Service URLs: `pulsar://`, `pulsar+ssl://` or `pulsar+quic://`, then `host[:port]`.
 //!
 //! Called by: the client, for what the user typed and for what lookups answer.
 //! Must never know: how to reach the address.
@@ -7,11 +7,19 @@ use std::str::FromStr;
 
 use super::ClientError;
 
-const DEFAULT_PORT: u16 = 6650;
+const SCHEMES: &str = "it must begin with pulsar://, pulsar+ssl:// or pulsar+quic://";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scheme {
+    Plain,
+    Tls,
+    Quic,
+}
 
 /// The address in a service URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServiceUrl {
+    pub(super) scheme: Scheme,
     address: String,
 }
 
@@ -28,13 +36,14 @@ impl FromStr for ServiceUrl {
     fn from_str(url: &str) -> Result<Self, ClientError> {
         let refuse = |reason| Err(ClientError::Url { url: url.to_owned(), reason });
         let Some((scheme, rest)) = url.split_once("://") else {
-            return refuse("it must begin with pulsar://");
+            return refuse(SCHEMES);
         };
-        match scheme {
-            "pulsar" => {}
-            "pulsar+ssl" => return refuse("TLS is not available in this build"),
-            _ => return refuse("it must begin with pulsar://"),
-        }
+        let (scheme, default_port) = match scheme {
+            "pulsar" => (Scheme::Plain, 6650),
+            "pulsar+ssl" => (Scheme::Tls, 6651),
+            "pulsar+quic" => (Scheme::Quic, 6651),
+            _ => return refuse(SCHEMES),
+        };
         let authority = rest.trim_end_matches('/');
         if authority.is_empty() || authority.contains(['/', ',', ' ', '@']) {
             return refuse("it must name one host");
@@ -42,11 +51,11 @@ impl FromStr for ServiceUrl {
         // A bracketed IPv6 address has colons of its own.
         let after_host = authority.rfind(']').map_or(authority, |end| &authority[end..]);
         let address = match after_host.rsplit_once(':') {
-            None => format!("{authority}:{DEFAULT_PORT}"),
+            None => format!("{authority}:{default_port}"),
             Some((_, port)) if port.parse::<u16>().is_ok_and(|port| port != 0) => authority.to_owned(),
             Some(_) => return refuse("its port is not a number from 1 to 65535"),
         };
-        Ok(Self { address })
+        Ok(Self { scheme, address })
     }
 }
 
@@ -65,7 +74,8 @@ mod tests {
             ("pulsar://host:x", None),
             ("pulsar://", None),
             ("pulsar://a:1,b:2", None),
-            ("pulsar+ssl://host", None),
+            ("pulsar+ssl://host", Some("host:6651")),
+            ("pulsar+quic://host", Some("host:6651")),
             ("http://host", None),
             ("host:6650", None),
         ] {

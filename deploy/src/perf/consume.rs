@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::pace::unix_nanos;
 use super::stats::Shared;
 use super::{Limits, Target, age_ns, report};
-use crate::client::{Consumer, SubType, Subscribe};
+use crate::client::{Client, Consumer, SubType, Subscribe};
 
 /// Acknowledgements are gathered this long; the official clients' default.
 const ACK_DELAY: Duration = Duration::from_millis(100);
@@ -34,8 +34,7 @@ pub(crate) struct ConsumeConfig {
 }
 
 /// Receives until a limit or a signal, then prints the summary.
-pub(crate) async fn consume(config: ConsumeConfig) -> anyhow::Result<()> {
-    let client = config.target.client()?;
+pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::Result<()> {
     let clock = Environment::system().clock;
     let received = Arc::new(AtomicU64::new(0));
     let mut recorders = Vec::new();

@@ -14,17 +14,12 @@ mod stats;
 
 use std::time::Duration;
 
-use magnetar_common::Environment;
-
-use crate::client::Client;
-
 pub(crate) use self::consume::{ConsumeConfig, consume};
 pub(crate) use self::produce::{ProduceConfig, produce};
 
 /// Where to work and how to tell about it.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
-    pub(crate) service_url: String,
     pub(crate) topics: Vec<String>,
     /// The summary is JSON on stdout, and the periodic lines move to stderr.
     pub(crate) json: bool,
@@ -38,12 +33,6 @@ pub(crate) struct Limits {
     pub(crate) duration: Option<Duration>,
     /// Not in the figures.
     pub(crate) warmup: Duration,
-}
-
-impl Target {
-    fn client(&self) -> anyhow::Result<Client> {
-        Ok(Client::new(&self.service_url, Environment::system())?)
-    }
 }
 
 /// Bytes at the front of a payload that hold its time.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::pace::{Schedule, Timer, unix_nanos};
 use super::stats::{Recorder, Shared};
 use super::{Limits, Target, report, stamp};
-use crate::client::{Batching, Message, Producer, Receipt};
+use crate::client::{Batching, Client, Message, Producer, Receipt};
 
 /// What to publish.
 #[derive(Clone, Debug)]
@@ -35,8 +35,7 @@ pub(crate) struct ProduceConfig {
 }
 
 /// Publishes until a limit or a signal, then prints the summary.
-pub(crate) async fn produce(config: ProduceConfig) -> anyhow::Result<()> {
-    let client = config.target.client()?;
+pub(crate) async fn produce(client: &Client, config: ProduceConfig) -> anyhow::Result<()> {
     let left = Arc::new(AtomicU64::new(config.limits.messages.unwrap_or(u64::MAX)));
     let mut producers = Vec::new();
     for topic in &config.target.topics {

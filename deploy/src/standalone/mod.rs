@@ -1,4 +1,4 @@
-//! The whole system in one process: embedded metadata, bookies and a broker, meeting on loopback sockets.
+//! The whole system in one process: embedded metadata, bookies and a broker, meeting on sockets.
 //!
 //! Called by: `magnetar standalone`.
 //! Must never know: how any part works; it starts them in order, waits, and stops them in the opposite order.
@@ -14,11 +14,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use magnetar_bookie::{Bookie, FatalError};
-use magnetar_broker::config::BrokerConfig;
+use magnetar_broker::config::{BrokerConfig, TlsPorts};
 use magnetar_broker::namespace::cluster_name;
 use magnetar_broker::service::Broker;
 use magnetar_common::Environment;
+use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
+use magnetar_common::net::PrivateNetwork;
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::data_dir::DataDir;
@@ -42,6 +44,8 @@ pub(crate) struct Config {
     pub(crate) bookies: u32,
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
+    pub(crate) tls: Option<TlsPorts>,
+    pub(crate) auth: Option<AuthConfig>,
 }
 
 /// A running system.
@@ -64,9 +68,14 @@ impl Standalone {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let data_dir = DataDir::open(&config.data_dir, config.bookies)?;
         let env = Environment::system();
+        let mut of_bookies = env.clone();
+        if config.auth.is_some() {
+            // On loopback every user of this machine could read the ledgers.
+            of_bookies.network = Arc::new(PrivateNetwork::default());
+        }
         let store = EmbeddedStore::open(&data_dir.metadata()).context("metadata store")?;
         let metadata: SharedMetadata = Arc::new(store.clone());
-        let bookies = bookies::start(config.bookies, &data_dir, &metadata, &env).await?;
+        let bookies = bookies::start(config.bookies, &data_dir, &metadata, &of_bookies).await?;
 
         // Nobody else has this metadata, so the name that the first start gave it is right.
         let cluster = cluster_name(&metadata, &config.cluster).await.context("the cluster's name")?;
@@ -80,20 +89,17 @@ impl Standalone {
             ensemble: write_quorum,
             write_quorum,
             ack_quorum: write_quorum / 2 + 1,
+            tls: config.tls,
+            auth: config.auth,
             ..BrokerConfig::default()
         };
-        let host = broker_config.advertised_host();
         let client_config = magnetar_ledger::ClientConfig::default();
-        let ledgers = magnetar_ledger::Client::new(metadata.clone(), env.clone(), client_config)
+        let ledgers = magnetar_ledger::Client::new(metadata.clone(), of_bookies, client_config)
             .await
             .context("ledger client")?;
         let copying = tokio::spawn(bookies::copy_what_lacks(ledgers.clone()));
         let broker = Broker::start(broker_config, metadata.clone(), ledgers, env).await.context("broker")?;
-        let ready_line = format!(
-            "magnetar standalone ready broker=pulsar://{host}:{} http=http://{host}:{}",
-            broker.broker_addr().port(),
-            broker.http_addr().port()
-        );
+        let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(broker.service()));
         Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir })
     }
 

@@ -11,14 +11,14 @@ use magnetar_common::telemetry;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Signals of the same moment are one wish: `timeout` sends SIGTERM to the process and then to its group, and a terminal's Ctrl-C
-/// comes once from the kernel and once from whoever passes it on. One that comes later is from somebody who does not want to wait.
+/// comes once from the kernel and once from the parent that passes it on. One that comes later is from an operator who does not want to wait.
 const SAME_MOMENT: Duration = Duration::from_secs(2);
 
 /// SIGTERM, SIGINT and SIGHUP, which from the creation of this value on no longer kill the process by themselves.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// The terminal is gone. `None`: whoever started the process, as `nohup` does, wants it to go on then.
+    /// The terminal is gone. `None`: the parent, such as `nohup`, wants it to go on then.
     hangup: Option<Signal>,
 }
 
@@ -49,7 +49,7 @@ impl StopSignals {
         }
     }
 
-    /// From now on a signal, sent by somebody who does not want to wait, ends the process at once. Those that come within the
+    /// From now on a signal, sent by an operator who does not want to wait, ends the process at once. Those that come within the
     /// same moment as the first do not.
     pub(crate) fn end_at_the_next(mut self) {
         tokio::spawn(async move {

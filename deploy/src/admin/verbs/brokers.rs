@@ -17,6 +17,7 @@ pub(super) const VERBS: &[Verb] = &[
         "Bundles that a broker serves",
     ),
     get("healthcheck", "/brokers/health", &[], "Whether this broker reaches its metadata"),
+    get("top", "/broker-stats/top", &[], "Topics that wait for a rate, then the busiest, of all brokers"),
     get("version", "/brokers/version", &[], "Version of this broker"),
     get("get-internal-config", "/brokers/internal-configuration", &[], "Where this broker's metadata is"),
     get(

@@ -6,6 +6,7 @@ mod bundles;
 mod clusters;
 mod dead_letters;
 mod namespaces;
+mod permissions;
 mod policies;
 mod resource_groups;
 mod schemas;
@@ -23,17 +24,23 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
     ("brokers", "Brokers of the cluster", &[brokers::VERBS]),
     ("bookies", "Bookies, their racks and groups", &[bookies::VERBS]),
     ("bundles", "Which broker serves what", &[bundles::VERBS]),
-    ("clusters", "Clusters that tenants may use", &[clusters::VERBS]),
-    ("tenants", "Tenants, their administrators and clusters", &[tenants::VERBS]),
+    ("clusters", "Clusters that tenants may use", &[clusters::VERBS, resource_groups::OF_CLUSTERS]),
+    ("tenants", "Tenants, their administrators and clusters", &[tenants::VERBS, resource_groups::OF_TENANTS]),
     (
         "namespaces",
         "Namespaces, their bundles and policies",
-        &[namespaces::VERBS, policies::POLICIES, policies::OTHERS, dead_letters::OF_NAMESPACES],
+        &[
+            namespaces::VERBS,
+            policies::POLICIES,
+            policies::OTHERS,
+            dead_letters::OF_NAMESPACES,
+            permissions::OF_NAMESPACES,
+        ],
     ),
     (
         "topics",
         "Topics, their partitions and subscriptions",
-        &[topics::VERBS, subscriptions::VERBS, dead_letters::OF_TOPICS],
+        &[topics::VERBS, subscriptions::VERBS, dead_letters::OF_TOPICS, permissions::OF_TOPICS],
     ),
     ("resourcegroups", "Rates that several namespaces share", &[resource_groups::VERBS]),
     ("schemas", "Schemas of topics", &[schemas::VERBS]),

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use super::{NAMESPACE, TENANT};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
-const ROLE: Arg = option("role", None, "Who").required();
 const BUNDLE: Arg = option("bundle", Some('b'), "One bundle only, e.g. 0x00000000_0x40000000");
 const SUBSCRIPTION: Arg = option("sub", Some('s'), "Name of the subscription");
 
@@ -15,10 +14,6 @@ fn bundles(values: &Values) -> Result<Option<Value>> {
         Some(_) => Some(json!({"bundles": {"numBundles": values.count("bundles")?}})),
         None => None,
     })
-}
-
-fn actions(values: &Values) -> Result<Option<Value>> {
-    Ok(Some(json!(values.all("actions"))))
 }
 
 pub(super) const VERBS: &[Verb] = &[
@@ -71,28 +66,5 @@ pub(super) const VERBS: &[Verb] = &[
         "/namespaces/{namespace}/unsubscribe/{sub}",
         &[NAMESPACE, SUBSCRIPTION.required()],
         "Delete a subscription from every topic",
-    ),
-    get(
-        "permissions",
-        "/namespaces/{namespace}/permissions",
-        &[NAMESPACE],
-        "Who may do what (stored only; nobody is authenticated)",
-    ),
-    post(
-        "grant-permission",
-        "/namespaces/{namespace}/permissions/{role}",
-        &[
-            NAMESPACE,
-            ROLE,
-            option("actions", None, "produce, consume, …; a list with commas").many().required(),
-        ],
-        "Let a role do something (stored only; nobody is authenticated)",
-    )
-    .body(actions),
-    delete(
-        "revoke-permission",
-        "/namespaces/{namespace}/permissions/{role}",
-        &[NAMESPACE, ROLE],
-        "Take all permissions from a role",
     ),
 ];

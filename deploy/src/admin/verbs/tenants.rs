@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 use super::TENANT;
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
-const ROLES: Arg =
-    option("admin-roles", Some('r'), "Who administers it (stored only); a list with commas").many();
+const ROLES: Arg = option("admin-roles", Some('r'), "Who administers it; a list with commas").many();
 const CLUSTERS: Arg =
     option("allowed-clusters", Some('c'), "Clusters it may use; a list with commas").many().required();
 

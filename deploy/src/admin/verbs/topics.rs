@@ -68,5 +68,4 @@ pub(super) const VERBS: &[Verb] = &[
     get("last-message-id", "/{topic}/lastMessageId", &[TOPIC], "The latest message"),
     get("lookup", "/lookup/v2/topic/{topic}", &[TOPIC], "The broker that serves the topic"),
     get("bundle-range", "/lookup/v2/topic/{topic}/bundle", &[TOPIC], "The bundle that the topic is in"),
-    get("permissions", "/{topic}/permissions", &[TOPIC], "Who may do what"),
 ];

@@ -9,7 +9,7 @@ use magnetar_proto::bookkeeper::BookieId;
 
 use super::tuning;
 use crate::bookie::{Config, Role};
-use crate::cli::metadata;
+use crate::cli::{memory, metadata, security};
 use crate::output;
 use crate::standalone::StopSignals;
 
@@ -72,6 +72,10 @@ pub(super) struct Args {
     integrity_interval: u64,
     #[command(flatten)]
     tuning: tuning::Args,
+    #[command(flatten)]
+    memory: memory::Args,
+    #[command(flatten)]
+    security: security::Args,
 }
 
 /// Starts the bookie, prints the ready line, and serves until a signal or a failure.
@@ -84,7 +88,11 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     }
     magnetar_common::telemetry::init();
     let mut signals = StopSignals::install()?;
+    args.memory.apply();
+    let security = args.security.checked()?;
+    security.warn_if_open(args.bind);
     let config = Config {
+        security,
         metadata: args.metadata.into(),
         bookie: args.tuning.config(journal_dir, args.ledger_dir),
         bind: args.bind,

@@ -1,4 +1,4 @@
-//! The flags of a bookie that have a good default: devices, memory, rates and TLS.
+//! The flags of a bookie that have a good default: devices, memory and rates.
 //!
 //! Called by: the serving role. Must never know: what a setting does inside; each flag is one field of the bookie's config.
 
@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magnetar_bookie::{Config, JournalDevice};
-use magnetar_common::net::tls::TlsConfig;
 
 use crate::cli::units;
 
@@ -49,24 +48,11 @@ pub(super) struct Args {
     /// Bytes a second of stored entries that are verified in the background, plain or with a unit; 0 verifies nothing
     #[arg(long, default_value = "4MiB", value_parser = units::bytes, value_name = "RATE")]
     scrub_rate: u64,
-    /// PEM file of the bookie's certificate: clients may then ask for TLS
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    tls_cert: Option<PathBuf>,
-    /// PEM file of that certificate's key
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
-    /// PEM file of the authorities whose certificates clients must have
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_client_ca: Option<PathBuf>,
-    /// Take requests over TLS only: true or false. Shuts out magnetar's own brokers and copying, which speak no TLS yet
-    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
-    tls_required: bool,
 }
 
 impl Args {
     /// The config of a bookie over these directories.
     pub(super) fn config(self, journal_dir: PathBuf, ledger_dirs: Vec<PathBuf>) -> Config {
-        let tls = self.tls_cert.zip(self.tls_key);
         // Too large for this machine: the bookie's own check refuses it.
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let defaults = Config::new(journal_dir, ledger_dirs);
@@ -82,8 +68,6 @@ impl Args {
             compaction_live_ratio: self.compaction_live_ratio,
             compaction_bytes_per_second: self.compaction_rate,
             scrub_bytes_per_second: self.scrub_rate,
-            tls: tls.map(|(certificate, key)| TlsConfig { certificate, key, client_ca: self.tls_client_ca }),
-            tls_required: self.tls_required,
             ..defaults
         }
     }
@@ -115,15 +99,11 @@ mod tests {
     #[test]
     fn flags_take_units_and_reach_the_bookie() {
         let found = config(
-            "x --journal-device buffered --journal-limit 1GiB --gc-grace 5m --compaction-rate 0 --scrub-rate 8MiB \
-             --tls-cert /c --tls-key /k --tls-client-ca /a --tls-required",
+            "x --journal-device buffered --journal-limit 1GiB --gc-grace 5m --compaction-rate 0 --scrub-rate 8MiB",
         );
         assert_eq!((found.journal_device, found.journal_bytes), (JournalDevice::Buffered, 1 << 30));
         assert_eq!(found.gc_grace, Duration::from_secs(300));
         assert_eq!((found.compaction_bytes_per_second, found.scrub_bytes_per_second), (0, 8 << 20));
-        assert_eq!(found.tls.map(|tls| tls.client_ca), Some(Some("/a".into())));
-        assert!(found.tls_required);
         assert!(Line::try_parse_from(["x", "--scrub-rate", "4MB"]).is_err());
-        assert!(Line::try_parse_from(["x", "--tls-cert", "/c"]).is_err());
     }
 }

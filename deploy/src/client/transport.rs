@@ -1,0 +1,66 @@
+//! How brokers are reached: TCP, TLS, or streams of one QUIC connection to each.
+//!
+//! Called by: the client. Must never know: what is said on a stream.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use magnetar_common::net::quic::Dialled;
+use magnetar_common::net::tls::TlsClient;
+use magnetar_common::net::{Network, Stream};
+use tokio::sync::Mutex;
+
+use super::url::Scheme;
+use crate::login::Login;
+
+/// Streams that are opened on one connection; a broker allows a few more at a time.
+const STREAMS_MAX: usize = 1_000;
+
+pub(super) enum Transport {
+    Plain(Arc<dyn Network>),
+    Tls(Arc<dyn Network>, TlsClient),
+    Quic(TlsClient, Mutex<HashMap<String, Dialling>>),
+}
+
+/// The QUIC connections to one broker.
+#[derive(Default)]
+pub(super) struct Dialling {
+    connections: Vec<Dialled>,
+    streams: usize,
+}
+
+impl Transport {
+    pub(super) fn new(scheme: Scheme, network: Arc<dyn Network>, login: &Login) -> anyhow::Result<Self> {
+        Ok(match scheme {
+            Scheme::Plain => Self::Plain(network),
+            Scheme::Tls => Self::Tls(network, TlsClient::load(login.tls()?)?),
+            Scheme::Quic => Self::Quic(TlsClient::load(login.tls()?)?, Mutex::default()),
+        })
+    }
+
+    pub(super) async fn open(&self, address: &str) -> io::Result<Stream> {
+        match self {
+            Self::Plain(network) => network.connect(address).await,
+            Self::Tls(network, tls) => tls.connect(network.connect(address).await?, address).await,
+            Self::Quic(tls, brokers) => {
+                let mut brokers = brokers.lock().await;
+                let Dialling { connections, streams } = brokers.entry(address.to_owned()).or_default();
+                let number = *streams / STREAMS_MAX;
+                if number == connections.len() {
+                    connections.push(Dialled::connect(address, tls).await?);
+                }
+                *streams += 1;
+                connections[number].open().await
+            }
+        }
+    }
+
+    pub(super) async fn close(&self) {
+        if let Self::Quic(_, brokers) = self {
+            for connection in brokers.lock().await.values().flat_map(|broker| &broker.connections) {
+                connection.close().await;
+            }
+        }
+    }
+}
