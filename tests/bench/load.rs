@@ -75,15 +75,20 @@ impl Load {
 }
 
 /// A running `magnetar perf`. Killed when dropped.
-struct Perf(Child);
+pub(crate) struct Perf(Child);
 
 impl Perf {
     /// Starts it, and waits until it works (a consumer: until it is subscribed).
     fn start(binary: &Path, server: &Server, arguments: &[&str]) -> Result<Self> {
-        let mut child = Command::new(binary)
-            .arg("perf")
-            .args(arguments)
-            .args(["--json", "--service-url", server.service_url()])
+        Self::spawn(
+            Command::new(binary).arg("perf").args(arguments).args(["--service-url", server.service_url()]),
+        )
+    }
+
+    /// The same with a whole command line.
+    pub(crate) fn spawn(command: &mut Command) -> Result<Self> {
+        let mut child = command
+            .arg("--json")
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -92,7 +97,7 @@ impl Perf {
         let mut line = String::new();
         stderr.read_line(&mut line)?;
         if line.starts_with("magnetar:") {
-            bail!("perf {}: {line}", arguments.join(" "));
+            bail!("{command:?}: {line}");
         }
         // The rest is a line a second, and must be read so that the pipe never fills.
         std::thread::spawn(move || {
@@ -103,13 +108,13 @@ impl Perf {
         Ok(Self(child))
     }
 
-    fn interrupt(self) -> Result<Side> {
+    pub(crate) fn interrupt(self) -> Result<Side> {
         kill_process(Pid::from_child(&self.0), Signal::INT)?;
         self.finish()
     }
 
     /// Waits for the end and reads the summary.
-    fn finish(mut self) -> Result<Side> {
+    pub(crate) fn finish(mut self) -> Result<Side> {
         let stdout = self.0.stdout.take().context("piped stdout")?;
         let summary = std::io::read_to_string(stdout)?;
         let status = self.0.wait()?;

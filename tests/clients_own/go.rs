@@ -5,6 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use magnetar_tests::process::binary;
+use magnetar_tests::role::Role;
+use magnetar_tests::site::Site;
 use serde_json::Value;
 
 use super::client::{copy, output};
@@ -33,6 +36,29 @@ pub(crate) fn suite(folder: &Path) -> Result<Suite> {
         at_a_time: 8,
         limit: LIMIT,
     })
+}
+
+/// A standalone as the module's own scripts set Pulsar up: with its certificates, secret, users and grants. Its tests lie in `folder`.
+pub(crate) fn serve(folder: &Path, data: &Path) -> Result<Role> {
+    let files = folder.join("../integration-tests");
+    let start = "standalone --advertise localhost --tls-cert certs/broker-cert.pem --tls-key certs/broker-key.pem \
+        --tls-client-ca certs/cacert.pem --auth-tls --auth-token-secret tokens/secret.key --auth-passwords conf/.htpasswd \
+        --superusers admin --anonymous-role anonymous --data-dir";
+    let site = Site::local_with(&["-C", &files.to_string_lossy()]);
+    let role = Role::start_at(&site, start.split(' ').chain([&*data.to_string_lossy()]))?;
+    for line in [
+        "tenants update public -r anonymous -c standalone",
+        "tenants create private -c standalone",
+        "namespaces create private/auth",
+        "namespaces grant-permission private/auth --actions produce,consume --role token-principal",
+    ] {
+        output(
+            site.command(binary())
+                .args(["admin", "--token-file", "tokens/admin-token"])
+                .args(line.split(' ')),
+        )?;
+    }
+    Ok(role)
 }
 
 /// Also where its installer puts it, which is in nobody's PATH at first.

@@ -10,28 +10,22 @@ mod known;
 mod rust;
 mod suite;
 
-use std::ffi::OsString;
 use std::fs;
 
 use anyhow::{Context, Result, bail};
-use magnetar_tests::http;
 use magnetar_tests::role::Role;
-use serde_json::json;
 
 use self::known::Known;
 
 const USAGE: &str = "usage: clients_own go|java|rust [WORD …]
 Runs the tests that come with the official client of this language, or those with one of the words in their names.
-Fails if one fails that tests/clients_own/LANGUAGE.txt does not name. For Go and Rust ports 6650 and 8080 must be free: their
+Fails if one fails that tests/clients_own/LANGUAGE.txt does not name. For Go and Rust ports 6650, 6651, 8080 and 8443 must be free: their
 tests know no others.
 MAGNETAR_BIN names a binary other than the one built here.";
 
 /// What is known of the tests of each language.
 const LISTS: [(&str, &str); 3] =
     [("go", include_str!("go.txt")), ("java", include_str!("java.txt")), ("rust", include_str!("rust.txt"))];
-
-/// Where the clients' tests expect the admin REST.
-const ADMIN: &str = "http://127.0.0.1:8080/admin/v2";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -52,24 +46,12 @@ fn main() -> Result<()> {
     // Java's tests start their own.
     let _standalone = match language.as_str() {
         "java" => None,
-        _ => Some(serve(data.path().as_os_str().to_owned())?),
+        "go" => Some(go::serve(&suite.folder, data.path())?),
+        _ => Some(Role::start(["standalone", "--data-dir", &data.path().to_string_lossy()])?),
     };
     let outcomes = suite.run(&known, &logs)?;
     match known.report(&outcomes) {
         0 => Ok(()),
         failed => bail!("{failed} tests failed that should pass; what they said is in {}", logs.display()),
     }
-}
-
-/// A standalone where the tests look for it, with the namespace that some of them use beside the default one.
-fn serve(data: OsString) -> Result<Role> {
-    let words = ["standalone", "--broker-port", "6650", "--http-port", "8080", "--data-dir"];
-    let role = Role::start(words.into_iter().map(OsString::from).chain([data]))?;
-    for path in ["tenants/private", "namespaces/private/auth"] {
-        let answer = http::put(&format!("{ADMIN}/{path}"), Some(&json!({})))?;
-        if answer.status != 204 {
-            bail!("create {path}: {} {}", answer.status, answer.body);
-        }
-    }
-    Ok(role)
 }

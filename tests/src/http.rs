@@ -1,6 +1,7 @@
 //! Calls to the admin REST of the process under test.
 
 use anyhow::{Context, Result};
+use magnetar_common::net::tls::TlsClientConfig;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -26,8 +27,12 @@ impl Answer {
 const ANSWER_LIMIT: Duration = Duration::from_secs(90);
 
 fn agent() -> ureq::Agent {
+    settings().build().into()
+}
+
+fn settings() -> ureq::config::ConfigBuilder<ureq::typestate::AgentScope> {
     let config = ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0);
-    config.timeout_global(Some(ANSWER_LIMIT)).build().into()
+    config.timeout_global(Some(ANSWER_LIMIT))
 }
 
 fn answer(response: ureq::http::Response<ureq::Body>) -> Result<Answer> {
@@ -36,6 +41,28 @@ fn answer(response: ureq::http::Response<ureq::Body>) -> Result<Answer> {
         response.headers().get("location").and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = response.into_body().read_to_string().context("read the answer's body")?;
     Ok(Answer { status, body, location })
+}
+
+/// Any method, with headers and a JSON body; `tls` for `https://`.
+pub fn call(
+    method: &str,
+    url: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+    tls: Option<&TlsClientConfig>,
+) -> Result<Answer> {
+    let request =
+        ureq::http::Request::builder().method(method).uri(url).header("content-type", "application/json");
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let agent = match tls {
+        Some(tls) => settings().tls_config(tls.for_https()?).build().into(),
+        None => agent(),
+    };
+    let response = match method {
+        "PUT" | "POST" => agent.run(request.body(body)?),
+        _ => agent.run(request.body(())?),
+    };
+    answer(response.with_context(|| format!("{method} {url}"))?)
 }
 
 /// GET.

@@ -20,6 +20,7 @@ pub mod proxy;
 pub mod publisher;
 pub mod raw;
 pub mod role;
+pub mod secured;
 #[path = "../sim/mod.rs"]
 pub mod sim;
 pub mod site;

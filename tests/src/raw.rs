@@ -38,11 +38,16 @@ impl Connection {
 
     /// Opens TCP and shakes hands as a client of protocol version 21.
     pub fn connect(address: &str) -> Result<Self> {
+        Self::connect_with(address, CommandConnect::default())
+    }
+
+    /// The same with the credentials of `login`.
+    pub fn connect_with(address: &str, login: CommandConnect) -> Result<Self> {
         let mut connection = Self::open(address)?;
         connection.send(CommandConnect {
-            client_version: "magnetar-tests".into(),
+            client_version: format!("{}magnetar-tests", login.client_version),
             protocol_version: Some(21),
-            ..Default::default()
+            ..login
         })?;
         match connection.receive()?.command {
             Command::Connected(_) => Ok(connection),
@@ -113,6 +118,14 @@ impl Connection {
             self.bytes_received += read as u64;
             self.received.extend_from_slice(&chunk[..read]);
         }
+    }
+
+    /// Reads past the next frame, of which nothing has come yet, and tells its size.
+    pub fn skip_frame(&mut self) -> Result<u64> {
+        let mut size = [0; 4];
+        self.stream.read_exact(&mut size)?;
+        let frame = (&self.stream).take(u32::from_be_bytes(size).into());
+        Ok(std::io::copy(&mut std::io::BufReader::with_capacity(256 << 10, frame), &mut std::io::sink())?)
     }
 
     /// The next frame that `wanted` takes; PINGs are answered and others skipped on the way.

@@ -46,7 +46,8 @@ impl Role {
         Self::spawn(&Site::local(), program.into(), args)
     }
 
-    fn spawn(
+    /// Starts any program on any site.
+    pub fn spawn(
         site: &Site,
         program: PathBuf,
         args: impl IntoIterator<Item = impl Into<OsString>>,

@@ -26,6 +26,10 @@ type broker struct {
 }
 
 func main() {
+	if os.Args[1] == "logins" {
+		logins(os.Args[2], os.Args[3], os.Args[4:])
+		return
+	}
 	subjects := map[string]func(*broker){
 		"subscriptions": subscriptions,
 		"delivery":      delivery,

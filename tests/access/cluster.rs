@@ -1,0 +1,79 @@
+//! Two brokers and three bookies that take nothing without TLS and a role.
+
+use anyhow::{Context, Result};
+use magnetar_tests::etcd::{self, Etcd};
+use magnetar_tests::process::free_ports;
+use magnetar_tests::role::Role;
+use magnetar_tests::secured::{FLAGS, Secrets, Secured, TOPIC};
+use magnetar_tests::{http, wait};
+
+use crate::{SOON, assert_refused};
+
+pub(crate) fn start_bookie(secrets: &Secrets, etcd: &Etcd, flags: &str) -> Result<Role> {
+    let (port, metadata) = (free_ports()?.0, etcd.url());
+    secrets.start(&format!(
+        "bookie --metadata {metadata} --journal-dir journal-{port} --ledger-dir ledgers-{port} --bind 127.0.0.1 --port {port} \
+         --advertise localhost:{port} --http-port 0 {FLAGS} {flags}"
+    ))
+}
+
+#[test]
+fn members_prove_themselves_to_each_other_and_lend_no_caller_their_rights() -> Result<()> {
+    let Ok(program) = etcd::program().inspect_err(|why| println!("SKIPPED interop access/cluster: {why}"))
+    else {
+        return Ok(());
+    };
+    let (etcd, secrets) = (Etcd::start(program)?, Secrets::new()?);
+    let _bookies =
+        (0..3).map(|_| start_bookie(&secrets, &etcd, "--tls-required")).collect::<Result<Vec<_>>>()?;
+    let line = format!("broker --metadata {} --tls-required", etcd.url());
+    assert_refused(
+        secrets.run(&format!("{line} {FLAGS} --auth-own-token tenant.jwt")),
+        "name it in --superusers",
+    );
+    let mut second = secrets.start_broker(&format!("{line} --auth-own-token superuser.jwt"))?;
+    let first = Secured::start_with(secrets, &line)?;
+    let (secrets, of_second) = (&first.secrets, second.told("https").context("an address")?.to_owned());
+    assert_refused(first.connect("superuser"), "requires TLS");
+    assert_eq!(http::get(&format!("{}/status.html", first.url("http")))?.status, 200);
+
+    // Calls about all partitions go on to their owners.
+    first.admin("tenant", &format!("topics create-partitioned-topic {TOPIC} -p 16"))?;
+    first.admin("consume", &format!("topics create-subscription {TOPIC} -s billing"))?;
+    let client = |role: &str, url: &str, line: &str| {
+        secrets.run(&format!("client {line} {TOPIC} --service-url {url} --token-file {role}.jwt"))
+    };
+    client("produce", first.url("quic"), "produce -m paid -n 32")?;
+    assert_eq!(first.admin("metrics", "brokers top")?.matches(TOPIC).count(), 16);
+    let policy =
+        format!("{of_second}/admin/v2/persistent/acme/shop/orders/subscription/billing/deadLetterPolicy");
+    let elsewhere = r#"{"maxRedeliverCount":1,"deadLetterTopic":"rival/shop/orders"}"#;
+    assert_eq!(secrets.call(Some("tenant"), "POST", &policy, elsewhere)?.status, 403);
+
+    // One of the two is not the owner: it redirects, or forwards for a caller that dials it by another name.
+    let mut redirects = Vec::new();
+    for base in [first.url("https"), &of_second] {
+        let url = format!(
+            "{base}/admin/v2/persistent/acme/shop/orders-partition-0/subscription/billing/deadLetterPolicy"
+        );
+        redirects.extend(secrets.call(Some("tenant"), "GET", &url, "")?.location);
+        let forwarded = |method| {
+            http::call(method, &url, &[("host", "balancer")], elsewhere, Some(&secrets.tls(Some("tenant"))))
+        };
+        assert_eq!((forwarded("GET")?.status, forwarded("POST")?.status), (204, 403));
+    }
+    assert!(matches!(&redirects[..], [only] if only.starts_with("https://")), "{redirects:?}");
+
+    first.admin("tenant", &format!("topics revoke-permission {TOPIC} --role produce"))?;
+    let partitions = format!("{of_second}/admin/v2/persistent/acme/shop/orders/partitions");
+    wait::until("the other broker refuses too", SOON, || {
+        secrets.call(Some("produce"), "GET", &partitions, "").ok().filter(|answer| answer.status == 403)
+    });
+
+    assert!(second.terminate(SOON)?.success());
+    assert_eq!(
+        client("consume", first.url("broker-tls"), "consume -s billing -n 32")?.matches("paid").count(),
+        32
+    );
+    Ok(())
+}
