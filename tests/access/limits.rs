@@ -5,7 +5,7 @@ use magnetar_proto::pulsar::api::command_subscribe::SubType;
 use magnetar_proto::pulsar::{Command, api};
 use magnetar_tests::raw::metadata;
 use magnetar_tests::secured::{Secrets, Secured, TOPIC};
-use magnetar_tests::wait;
+use magnetar_tests::{usage, wait};
 
 use crate::{SOON, assert_refused};
 
@@ -113,5 +113,30 @@ fn messages_that_wait_for_a_rate_take_no_room_from_another_tenant() -> Result<()
     // Twice of what all may have under way.
     let _waiting = (0..16).map(|_| publish("other", "rival/shop/flood")).collect::<Result<Vec<_>>>()?;
     assert!(matches!(publish("produce", TOPIC)?.receive()?.command, Command::SendReceipt(_)));
+    Ok(())
+}
+
+#[test]
+fn consumers_that_never_read_their_backlog_stay_within_the_memory() -> Result<()> {
+    let broker = Secured::start_with(Secrets::new()?, "standalone --bookies 1 --memory 512MiB")?;
+    let perf = |line| {
+        broker.secrets.run(&format!(
+            "perf {line} {TOPIC} --messages 600 --service-url {} --token-file tenant.jwt",
+            broker.url("broker")
+        ))
+    };
+    broker.admin("tenant", &format!("topics create-subscription {TOPIC} -s reading"))?;
+    perf("produce --no-batching --size 16384 --rate 0")?;
+    let mut idle = Vec::new();
+    for number in 0..300 {
+        let mut consumer = broker.connect("consume")?;
+        consumer.subscribe(1, TOPIC, &number.to_string(), SubType::Exclusive)?;
+        idle.push(consumer);
+    }
+    idle.iter_mut().try_for_each(|consumer| consumer.flow(1, 1000))?;
+    idle.iter_mut().try_for_each(|consumer| consumer.expect(|frame| frame.payload).map(drop))?;
+    perf("consume --subscription reading")?;
+    let most_mb = usage::peak_rss_mb(broker.process.pid())?;
+    assert!(most_mb < 512.0, "{most_mb} MB");
     Ok(())
 }

@@ -304,8 +304,7 @@ impl Connection {
 
     /// The writer is done with frames of this cost. True: dispatch was refused before, and may go on now.
     pub(crate) fn written(&self, cost: usize) -> bool {
-        let before = self.queued_bytes.fetch_sub(cost, Ordering::SeqCst);
-        before - cost < self.resume_below.load(Ordering::SeqCst) && self.resume()
+        self.dequeued(cost) < self.resume_below.load(Ordering::SeqCst) && self.resume()
     }
 
     /// Queues what is to be written.
@@ -317,12 +316,21 @@ impl Connection {
                 return;
             }
             queue.frames.push_back(frame);
-            self.queued_bytes.fetch_add(cost, Ordering::SeqCst) + cost
+            let before = self.queued_bytes.fetch_add(cost, Ordering::SeqCst);
+            self.slow_clients.on_queued(before, before + cost);
+            before + cost
         };
         self.work.notify_one();
         if queued_bytes > HARD_CAP_BYTES {
             self.give_up(queued_bytes);
         }
+    }
+
+    /// Gives the bytes that are left.
+    fn dequeued(&self, cost: usize) -> usize {
+        let before = self.queued_bytes.fetch_sub(cost, Ordering::SeqCst);
+        self.slow_clients.on_queued(before, before - cost);
+        before - cost
     }
 
     fn give_up(&self, queued_bytes: usize) {
@@ -343,7 +351,7 @@ impl Connection {
             queue.closed = true;
             if to == State::Aborted {
                 let cost = queue.frames.drain(..).map(|frame| frame.cost()).sum();
-                self.queued_bytes.fetch_sub(cost, Ordering::SeqCst);
+                self.dequeued(cost);
             }
         }
         self.state.send_if_modified(|state| {
@@ -373,6 +381,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.resume();
+        self.dequeued(self.queued_bytes());
     }
 }
 

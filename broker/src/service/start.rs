@@ -272,6 +272,7 @@ async fn loader(
         broker: advertised.broker_url.as_str().into(),
         policies,
         tail_budget: Arc::new(TailBudget::new(config.tail_cache_bytes)),
+        read_budget: Arc::new(TailBudget::new(config.read_ahead_bytes)),
         compactions: Arc::new(Semaphore::new(COMPACTIONS)),
         elsewhere: entries,
         groups,

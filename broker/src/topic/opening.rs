@@ -40,6 +40,8 @@ pub struct TopicEnv {
     pub policies: Arc<dyn PolicySource>,
     /// Of the newest entries of all topics.
     pub tail_budget: Arc<TailBudget>,
+    /// The same for what subscriptions read from bookies.
+    pub read_budget: Arc<TailBudget>,
     /// A permit for each topic that may be compacted at the same time.
     pub compactions: Arc<Semaphore>,
     /// For what leaves a topic for another one.

@@ -88,6 +88,10 @@ pub struct TcpNetwork;
 /// Connections that the kernel completes before they are accepted; a burst of reconnecting clients fits.
 const BACKLOG: i32 = 1024;
 
+/// What the kernel keeps for a client beyond what is on its way. It would keep megabytes for each that does not read, and they
+/// count against a container's memory.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 /// Keep-alive: finds peers that vanished without closing. Asked after this silence …
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 /// … this often …
@@ -139,6 +143,10 @@ impl TcpAccept {
         // A restart must not wait for connections of the last run to leave TIME_WAIT.
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
+        #[cfg(target_os = "linux")]
+        if peers == Peers::Clients {
+            socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+        }
         socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;
         let listener = TcpListener::from_std(socket.into())?;

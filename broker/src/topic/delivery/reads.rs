@@ -13,7 +13,7 @@ use magnetar_proto::ids::{EntryId, Position};
 use magnetar_proto::pulsar::entry::{headers_and_payload, split};
 use magnetar_proto::pulsar::message::{Summary, summarize_entry};
 
-use super::tail_cache::Entry;
+use super::tail_cache::{Entry, TailBudget};
 use crate::managed_ledger::MlReader;
 use crate::topic::compaction::Compacted;
 use crate::topic::event::Events;
@@ -22,6 +22,9 @@ use crate::trouble::Trouble;
 
 /// Entries of one read: keeps a subscription with tiny messages from taking the reader for long.
 const ENTRIES_MAX: usize = 1_000;
+
+/// Bytes of one read while the broker's budget for reads is used up: every subscription goes on, in small steps.
+const SCARCE_BYTES: usize = 32 * 1024;
 
 /// Pause after a failed read. The ledger client has tried every bookie by then.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -86,6 +89,32 @@ pub(crate) enum Ahead {
     Wait,
 }
 
+/// What a subscription has read or is reading, counted against the budget of all.
+struct Charge {
+    budget: Arc<TailBudget>,
+    bytes: usize,
+}
+
+impl Charge {
+    fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.budget.take(bytes);
+            self.budget.give_back(std::mem::replace(&mut self.bytes, bytes));
+        }
+    }
+
+    /// How much the next read may bring.
+    fn allowed(&self, wanted: usize) -> usize {
+        if self.budget.is_exceeded() { wanted.min(SCARCE_BYTES) } else { wanted }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 /// Bounded by `bytes_max` ahead, and as much again for replays, plus one entry each.
 pub(crate) struct Reads {
     subscription: Name,
@@ -93,25 +122,30 @@ pub(crate) struct Reads {
     token: u64,
     ahead: VecDeque<Entry>,
     ahead_bytes: usize,
+    ahead_charge: Charge,
     /// A read ahead found nothing from the first to the second position.
     nothing: Option<(Position, Position)>,
     reading_ahead: bool,
     replay: BTreeMap<Position, Entry>,
+    replay_charge: Charge,
     reading_replay: bool,
     retry_at: Option<Duration>,
 }
 
 impl Reads {
     /// `serial` is unique among all subscriptions this topic ever had since it was loaded.
-    pub(crate) fn new(subscription: Name, serial: u32) -> Self {
+    pub(crate) fn new(subscription: Name, serial: u32, budget: &Arc<TailBudget>) -> Self {
+        let charge = || Charge { budget: Arc::clone(budget), bytes: 0 };
         Reads {
             subscription,
             token: u64::from(serial) << 32,
             ahead: VecDeque::new(),
             ahead_bytes: 0,
+            ahead_charge: charge(),
             nothing: None,
             reading_ahead: false,
             replay: BTreeMap::new(),
+            replay_charge: charge(),
             reading_replay: false,
             retry_at: None,
         }
@@ -121,7 +155,7 @@ impl Reads {
     pub(crate) fn clear(&mut self) {
         let serial = (self.token >> 32) as u32;
         let token = self.token + 1;
-        *self = Reads { token, ..Reads::new(self.subscription.clone(), serial) };
+        *self = Reads { token, ..Reads::new(self.subscription.clone(), serial, &self.ahead_charge.budget) };
     }
 
     pub(crate) fn pending(&self) -> (bool, bool) {
@@ -139,14 +173,26 @@ impl Reads {
         }
     }
 
+    /// Lets go of what lies before the read position, also where the tail cache has served it, and tells the budget.
+    pub(crate) fn release(&mut self, position: Position) {
+        self.pass(position);
+        if !self.reading_ahead {
+            self.ahead_charge.set(self.ahead_bytes);
+        }
+        if !self.reading_replay && self.replay.is_empty() {
+            self.replay_charge.set(0);
+        }
+    }
+
+    fn pass(&mut self, position: Position) {
+        while let Some(entry) = self.ahead.pop_front_if(|entry| entry.position < position) {
+            self.ahead_bytes -= entry.cost();
+        }
+    }
+
     /// The entry at or after `position` (which only ever rises between two calls of `clear`), reading it if needed.
     pub(crate) fn ahead(&mut self, position: Position, source: &Source) -> Ahead {
-        while let Some(entry) = self.ahead.front()
-            && entry.position < position
-        {
-            self.ahead_bytes -= entry.cost();
-            self.ahead.pop_front();
-        }
+        self.pass(position);
         if let Some((from, up_to)) = self.nothing
             && from <= position
             && position <= up_to
@@ -154,8 +200,9 @@ impl Reads {
             return Ahead::NothingUpTo(up_to);
         }
         let next = self.ahead.back().map_or(position, |last| after(last.position));
-        if self.ahead_bytes < source.bytes_max / 2 && next <= source.up_to {
-            self.read_ahead(next, source);
+        let bytes_max = self.ahead_charge.allowed(source.bytes_max / 2);
+        if self.ahead_bytes < bytes_max && next <= source.up_to {
+            self.read_ahead(next, bytes_max, source);
         }
         match self.ahead.front() {
             Some(entry) => Ahead::Entry(entry.clone()),
@@ -163,14 +210,15 @@ impl Reads {
         }
     }
 
-    fn read_ahead(&mut self, from: Position, source: &Source) {
+    fn read_ahead(&mut self, from: Position, bytes_max: usize, source: &Source) {
         if self.reading_ahead || self.retry_at.is_some() {
             return;
         }
         self.reading_ahead = true;
         let (subscription, token) = (self.subscription.clone(), self.token);
         let (reader, done) = (source.reader.clone(), source.done.clone());
-        let (up_to, bytes_max) = (source.up_to, source.bytes_max / 2);
+        let up_to = source.up_to;
+        self.ahead_charge.set(self.ahead_bytes + bytes_max);
         tokio::spawn(async move {
             let result = reader.read(from, ENTRIES_MAX, bytes_max, up_to).await;
             let result = result.map(parse_all);
@@ -197,7 +245,9 @@ impl Reads {
         self.replay.clear();
         self.reading_replay = true;
         let (subscription, token) = (self.subscription.clone(), self.token);
-        let (reader, done, bytes_max) = (source.reader.clone(), source.done.clone(), source.bytes_max);
+        let (reader, done, bytes_max) =
+            (source.reader.clone(), source.done.clone(), self.replay_charge.allowed(source.bytes_max));
+        self.replay_charge.set(bytes_max);
         tokio::spawn(async move {
             let (missing, result) = match read_scattered(reader, wanted, bytes_max).await {
                 Ok((entries, missing)) => (missing, Ok(entries)),
@@ -233,9 +283,11 @@ impl Reads {
             }
             self.ahead_bytes += entries.iter().map(Entry::cost).sum::<usize>();
             self.ahead.extend(entries);
+            self.ahead_charge.set(self.ahead_bytes);
             return Vec::new();
         };
         self.replay.extend(entries.into_iter().map(|e| (e.position, e)));
+        self.replay_charge.set(self.replay.values().map(Entry::cost).sum());
         missing
     }
 }

@@ -76,7 +76,7 @@ const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
 /// Bytes that a topic may keep however many others there are.
 const SHARE_BYTES: usize = 64 * 1024;
 
-/// What the caches and runs of all topics of a broker may take together.
+/// What the caches and runs of all topics of a broker, or their reads, may take together.
 #[derive(Debug)]
 pub struct TailBudget {
     used: AtomicUsize,

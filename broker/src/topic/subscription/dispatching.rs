@@ -92,6 +92,7 @@ impl Subscription {
                 break;
             }
         }
+        self.reads.release(self.read_position);
         if self.throttle.is_limited() || shared.is_limited() {
             let sent = &self.counters.out;
             let (messages, bytes) = (sent.messages - sent_before.0, sent.bytes - sent_before.1);
@@ -184,7 +185,11 @@ impl Subscription {
                 progress = true;
                 continue;
             }
-            let entry = match cx.topic.cache.at_or_after(self.read_position) {
+            // The position may lie before the cache with no entry between, as in a topic that was empty.
+            let cached = |position| cx.topic.cache.at_or_after(position);
+            let entry = match cached(self.read_position)
+                .or_else(|| cached(cx.ledgers().valid_from(self.read_position)))
+            {
                 Some(entry) => entry.clone(),
                 None => match self.reads.ahead(self.read_position, source) {
                     Ahead::Entry(entry) => entry,

@@ -208,7 +208,7 @@ impl Subscriptions {
             cursor,
             durability,
             consumers: Default::default(),
-            reads: Reads::new(name.clone(), self.next_serial),
+            reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
             departing: Departing::new(self.next_serial),
             properties,

@@ -61,6 +61,7 @@ impl World {
             broker: "broker".into(),
             policies: Arc::new(Fixed(TopicPolicies::default())),
             tail_budget: Arc::new(TailBudget::new(1 << 30)),
+            read_budget: Arc::new(TailBudget::new(1 << 30)),
             compactions: Arc::new(tokio::sync::Semaphore::new(1)),
             elsewhere: Arc::new(Nowhere),
             groups: Arc::default(),
