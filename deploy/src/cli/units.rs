@@ -50,7 +50,8 @@ mod tests {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("15m"), Ok(Duration::from_secs(900)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        for text in ["", "30", "s", "1d", "-1s"] {
+        assert_eq!(duration("1d"), duration("24h"));
+        for text in ["", "30", "s", "1w", "-1s"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }

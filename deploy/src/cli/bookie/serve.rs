@@ -152,11 +152,14 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "[bookie]\nscrub-rate = \"1MiB\"\ncompaction-rate = \"2MiB\"\ntls-required = true\n";
         std::fs::write(file.path(), text).unwrap();
-        let line = format!("magnetar bookie --journal-device uring --config {}", file.path().display());
+        let tls = "--tls-cert /c --tls-key /k --tls-client-ca /a";
+        let line = format!("magnetar bookie --journal-device uring {tls} --config {}", file.path().display());
         let args = parsed(&line, &[("MAGNETAR_BOOKIE_SCRUB_RATE", "3MiB")]);
         let config = args.tuning.config("/j".into(), vec!["/l".into()]);
         assert_eq!((config.scrub_bytes_per_second, config.compaction_bytes_per_second), (3 << 20, 2 << 20));
         assert_eq!(config.journal_device, magnetar_bookie::JournalDevice::Uring);
-        assert!(config.tls_required);
+        let security = args.security.checked().unwrap();
+        assert!(security.tls_required);
+        assert_eq!(security.tls.and_then(|tls| tls.client_ca), Some("/a".into()));
     }
 }
