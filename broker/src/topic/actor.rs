@@ -174,7 +174,7 @@ impl Topic {
         self.base.ages.note(up_to, now_ms, shortest_age);
         self.base.due.release = true;
         self.upkeep.on_entries(&self.base);
-        self.subscriptions.wake();
+        self.subscriptions.on_entries();
     }
 
     /// Lets what was taken become durable and receipted.

@@ -13,11 +13,11 @@ use crate::topic::request::PeekedEntry;
 
 impl Subscriptions {
     fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
-        self.by_name.get(name).map(|found| &**found).ok_or_else(|| not_found(name))
+        self.by_name.get(name).ok_or_else(|| not_found(name))
     }
 
     fn find_mut(&mut self, name: &str) -> Result<&mut Subscription, TopicError> {
-        self.by_name.get_mut(name).map(|found| &mut **found).ok_or_else(|| not_found(name))
+        self.by_name.get_mut(name).ok_or_else(|| not_found(name))
     }
 
     /// The properties, after they were replaced by those given; durable when this returns.

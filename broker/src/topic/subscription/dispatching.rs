@@ -29,13 +29,13 @@ enum Outcome {
 impl Subscriptions {
     /// Gives consumers what is there for them, and lets go of runs that all subscriptions have passed.
     pub(crate) fn dispatch_due(&mut self, cx: &Context<'_>) {
-        if !self.by_name.values().any(|s| s.due) {
+        if !self.by_name.active().any(|s| s.due) {
             return;
         }
         if self.throttle.is_limited() {
             // In turns, also those that wait for the rate, or the first one by name, or the busiest, would use up what all may have.
-            let takes_part = |s: &&mut Box<Subscription>| s.due || s.resumes_at.is_some();
-            let mut due: Vec<_> = self.by_name.values_mut().filter(takes_part).collect();
+            let takes_part = |s: &&mut Subscription| s.due || s.resumes_at.is_some();
+            let mut due: Vec<_> = self.by_name.active_mut().filter(takes_part).collect();
             let next = due.partition_point(|s| self.served_last.as_ref().is_some_and(|last| s.name <= *last));
             due.rotate_left(next);
             for subscription in due {
@@ -46,16 +46,16 @@ impl Subscriptions {
                 }
             }
         } else {
-            for subscription in self.by_name.values_mut().filter(|s| s.due) {
+            for subscription in self.by_name.active_mut().filter(|s| s.due) {
                 subscription.dispatch(cx, &mut self.runs, &mut self.throttle);
             }
         }
+        self.by_name.park_blocked(cx);
         self.release_runs();
     }
 
     pub(crate) fn release_runs(&mut self) {
-        let streaming = self.by_name.values().filter(|s| !s.consumers.is_empty() && s.kind.is_single());
-        self.runs.release(streaming.map(|s| s.read_position).min());
+        self.runs.release(self.by_name.slowest().streamed);
     }
 }
 
@@ -77,6 +77,7 @@ impl Subscription {
     fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
         (self.due, self.resumes_at) = (false, None);
         if self.consumers.is_empty() {
+            self.is_blocked = true;
             return;
         }
         let sent_before = (self.counters.out.messages, self.counters.out.bytes);
@@ -84,7 +85,11 @@ impl Subscription {
         while !self.allowance.is_spent() {
             self.pull_due(cx);
             let progress = match self.dispatcher.want() {
-                Want::Nothing => false,
+                Want::Nothing => {
+                    // Where nothing is stored, each entry must be dropped for it.
+                    self.is_blocked = cx.topic.log.is_stored();
+                    false
+                }
                 Want::Replay(positions) => self.dispatch_replay(&positions, cx),
                 Want::New => self.dispatch_new(cx, runs),
             };

@@ -15,7 +15,7 @@ use crate::topic::upkeep::millis;
 
 impl Subscriptions {
     fn durable(&self) -> impl Iterator<Item = &Subscription> {
-        self.by_name.values().map(|subscription| &**subscription).filter(|s| s.durability.is_some())
+        self.by_name.values().filter(|s| s.durability.is_some())
     }
 
     /// The mark-delete position of the durable subscription that is farthest behind.
@@ -47,7 +47,7 @@ impl Subscriptions {
 
     /// Acknowledges everything up to `last` for every durable subscription but those named.
     pub(crate) fn expire_up_to(&mut self, last: Position, spared: &BTreeSet<Name>, base: &Base) {
-        let expiring = |s: &&mut Box<Subscription>| s.durability.is_some() && !spared.contains(&s.name);
+        let expiring = |s: &&mut Subscription| s.durability.is_some() && !spared.contains(&s.name);
         for subscription in self.by_name.values_mut().filter(expiring) {
             let expired = subscription.pass_over(last, base.log.ledgers());
             if expired == 0 {

@@ -14,9 +14,9 @@ mod state;
 mod stats;
 mod storing;
 mod subscribing;
+mod table;
 mod why;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -59,8 +59,7 @@ impl Context<'_> {
 }
 
 pub(super) struct Subscriptions {
-    /// Boxed: the map's nodes are half empty.
-    by_name: BTreeMap<Name, Box<Subscription>>,
+    by_name: table::Table,
     consumers: HashMap<ConsumerKey, (Name, ConsumerId)>,
     next_consumer: u64,
     next_serial: u32,
@@ -76,7 +75,7 @@ pub(super) struct Subscriptions {
 impl Subscriptions {
     pub(super) fn new(base: &Base) -> Self {
         Subscriptions {
-            by_name: BTreeMap::new(),
+            by_name: table::Table::default(),
             consumers: HashMap::new(),
             next_consumer: 0,
             next_serial: 0,
@@ -113,15 +112,17 @@ impl Subscriptions {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.by_name.is_empty()
+        self.by_name.len() == 0
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
-        self.by_name.contains_key(name)
+        self.by_name.get(name).is_some()
     }
 
     pub(super) fn names(&self) -> Vec<Name> {
-        self.by_name.keys().cloned().collect()
+        let mut names: Vec<_> = self.by_name.values().map(|s| s.name.clone()).collect();
+        names.sort_unstable();
+        names
     }
 
     pub(super) fn has_consumers(&self, name: &str) -> bool {
@@ -137,7 +138,11 @@ impl Subscriptions {
         self.consumers.get(&key).map(|(name, _)| name)
     }
 
-    /// Entries came, or something else after which dispatch may get further.
+    pub(super) fn on_entries(&mut self) {
+        self.by_name.active_mut().for_each(|subscription| subscription.due = true);
+    }
+
+    /// Something else than new entries has happened after which dispatch may get further.
     pub(super) fn wake(&mut self) {
         self.by_name.values_mut().for_each(|subscription| subscription.due = true);
     }
@@ -187,13 +192,13 @@ impl Subscriptions {
     /// The next moment at which something is to be done.
     pub(super) fn deadline(&self, base: &Base) -> Option<Duration> {
         let (now, now_ms) = (base.now(), base.now_ms());
-        self.by_name.values().filter_map(|subscription| subscription.deadline(now, now_ms)).min()
+        self.by_name.active().filter_map(|subscription| subscription.deadline(now, now_ms)).min()
     }
 
     /// Lets time pass.
     pub(super) fn on_timer(&mut self, cx: &Context<'_>) {
-        self.by_name.retain(|_, subscription| subscription.forsaken_at.is_none_or(|at| cx.now < at));
-        for subscription in self.by_name.values_mut() {
+        self.by_name.retain_active(|subscription| subscription.forsaken_at.is_none_or(|at| cx.now < at));
+        for subscription in self.by_name.active_mut() {
             if subscription.deadline(cx.now, cx.now_ms).is_some_and(|at| at <= cx.now) {
                 subscription.on_timer(cx);
             }
@@ -251,14 +256,13 @@ impl Subscriptions {
     pub(super) fn are_marks_all(&self, list: &LedgerList) -> bool {
         let is_behind = |s: &Subscription| s.durability.is_none() && s.backlog(list) > 0;
         let mut all = self.by_name.values();
-        all.clone().any(|s| s.durability.is_some()) && !all.any(|s| is_behind(s))
+        all.clone().any(|s| s.durability.is_some()) && !all.any(is_behind)
     }
 
     /// Up to where all connected consumers have acknowledged. The others read from bookies when they come back.
     /// `None`: none is connected.
-    pub(super) fn acknowledged_by_present(&self) -> Option<MarkDelete> {
-        let present = self.by_name.values().filter(|s| !s.consumers.is_empty());
-        present.map(|s| s.cursor.mark_delete()).min()
+    pub(super) fn acknowledged_by_present(&mut self) -> Option<MarkDelete> {
+        self.by_name.slowest().mark_delete
     }
 
     fn keys_of(&self, connection: ConnectionId) -> Vec<ConsumerKey> {

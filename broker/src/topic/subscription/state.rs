@@ -76,6 +76,8 @@ pub(super) struct Subscription {
     pub(super) given_before_all: bool,
     /// Something happened after which dispatch may get further.
     pub(super) due: bool,
+    /// The dispatch that has just ended would take no entry, however many came.
+    pub(super) is_blocked: bool,
     /// The rate at which it is sent.
     pub(super) throttle: Throttle,
     /// What is left of that while it is sent.

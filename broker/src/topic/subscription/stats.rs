@@ -84,7 +84,7 @@ impl Subscriptions {
             let begin = Begin { subscription: subscription.name.clone(), first, around };
             (subscription.backlog(list) > 0).then_some(begin)
         };
-        Ok(self.by_name.values().filter_map(|subscription| begin(subscription)).collect())
+        Ok(self.by_name.values().filter_map(begin).collect())
     }
 }
 

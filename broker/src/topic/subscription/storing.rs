@@ -39,9 +39,9 @@ impl Subscriptions {
     /// Begins the cursor writes that are due.
     pub(crate) fn persist_due(&mut self, base: &Base) {
         let now = base.now();
-        for (name, subscription) in &mut self.by_name {
+        for subscription in self.by_name.active_mut() {
             if let Some(durability) = &mut subscription.durability {
-                durability.write_if_due(&subscription.cursor, name, &base.events, now);
+                durability.write_if_due(&subscription.cursor, &subscription.name, &base.events, now);
                 durability.refuse_overdue(now);
             }
         }
@@ -78,12 +78,12 @@ impl Subscriptions {
 
     /// What writes each durable cursor for the last time.
     pub(crate) fn close(self) -> Vec<BoxFuture<'static, (Name, Result<(), TopicError>)>> {
-        let closing = |(name, subscription): (Name, Box<Subscription>)| {
-            let Subscription { durability, cursor, .. } = *subscription;
+        let closing = |subscription: Box<Subscription>| {
+            let Subscription { name, durability, cursor, .. } = *subscription;
             let durability = durability?;
             Some(async move { (name, durability.close(&cursor).await) }.boxed())
         };
-        self.by_name.into_iter().filter_map(closing).collect()
+        self.by_name.into_values().filter_map(closing).collect()
     }
 }
 

@@ -217,11 +217,12 @@ impl Subscriptions {
             set_at_ms: base.now_ms(),
             given_before_all: false,
             due: false,
+            is_blocked: false,
             throttle,
             allowance: Allowance::ALL,
             resumes_at: None,
         };
-        self.by_name.insert(name.clone(), Box::new(subscription));
+        self.by_name.insert(subscription);
         base.due.look = true;
         Ok(())
     }

@@ -112,3 +112,28 @@ async fn what_is_too_old_is_not_sent_along_with_its_neighbours() {
     assert_eq!(peer.texts(15).await, expected);
     assert!(peer.pending().await.is_empty());
 }
+
+#[tokio::test]
+async fn a_subscription_that_could_take_nothing_catches_up_and_then_gets_what_comes() {
+    use SubscriptionType::*;
+    let world = World::start().await;
+    let topic = world.named("persistent://public/default/t").await;
+    let mut producer = Peer::producing(&topic).await;
+    let mut parked = Vec::new();
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        let peer = Peer::new(&topic);
+        peer.join(0, kind.name(), kind, 1).await;
+        parked.push(peer);
+    }
+    for n in 0..5 {
+        producer.send_all(texts(n..n + 1)).await;
+    }
+    for peer in &mut parked {
+        topic.flow(peer.consumer(0), 100);
+        assert_eq!(peer.texts(5).await, texts(0..5));
+    }
+    producer.send_all(texts(5..6)).await;
+    for peer in &mut parked {
+        assert_eq!(peer.texts(1).await, texts(5..6));
+    }
+}
