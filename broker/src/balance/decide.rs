@@ -19,7 +19,8 @@ pub struct Limits {
     pub busy_excess: f64,
     /// For this many rounds in a row.
     pub busy_rounds: u32,
-    /// A move must bring the busier broker of the two down by this share of its excess over the other.
+    /// A move must bring the busier broker of the two down by this share of its excess over the other, or of its largest bundle
+    /// if that is less: of many equal bundles none makes much of a difference.
     pub gain_min: f64,
     /// Moves and splits in any minute.
     pub actions_per_minute: usize,
@@ -151,10 +152,11 @@ impl Balancer {
         let mut to: Vec<&String> = loads.0.keys().filter(|broker| loads.0[*broker] < mean).collect();
         to.sort_by(|a, b| loads.0[*a].total_cmp(&loads.0[*b]));
         for from in from {
+            let largest = view.brokers[from].values().map(bundle_load).fold(0.0, f64::max);
             for to in &to {
                 let (busy, idle) = (loads.0[from], loads.0[*to]);
                 // The best bundle is the one that makes them equal.
-                let worth = |load: f64| (load).min(busy - idle - load) / (busy - idle);
+                let worth = |load: f64| (load).min(busy - idle - load) / (busy - idle).min(largest);
                 let best = view.brokers[from]
                     .iter()
                     .filter(|(bundle, _)| !self.resting.contains_key(*bundle) && may(bundle, to))

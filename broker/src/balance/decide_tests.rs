@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use magnetar_common::clock::{Clock, SystemClock};
 use proptest::prelude::*;
 
 use super::decide::{Action, Balancer, Limits, View};
 use super::load::bundle_load;
 use super::record::BundleStats;
+use super::{Candidate, Placement};
 
 const ROUND: Duration = Duration::from_secs(10);
 
@@ -162,4 +164,36 @@ fn one_hot_bundle_of_several_topics_is_split_and_then_shared() {
     obey(&mut view, &first[0]);
     let later = rounds(&mut balancer, &view, 1, 5);
     assert!(later.iter().any(|action| matches!(action, Action::Move { to, .. } if to == "b1")), "{later:?}");
+}
+
+#[test]
+fn a_broker_that_joins_gets_its_share_of_many_small_bundles() {
+    let (mut view, mut balancer) = (view(&[&[3_000.0; 32], &[]]), Balancer::default());
+    for round in 0..20 {
+        rounds(&mut balancer, &view, round, 1).iter().for_each(|action| obey(&mut view, action));
+    }
+    assert_eq!(view.brokers["b1"].len(), 12, "until the other one is not busy any more");
+}
+
+#[test]
+fn at_scale_the_leader_spreads_what_a_lost_rack_of_brokers_served() {
+    let (mut view, clock) = (view(&[[3_000.0; 32].as_slice(); 1_000]), SystemClock::default());
+    let orphans: Vec<_> = (0..33).flat_map(|_| view.brokers.pop_first().expect("a broker").1).collect();
+    let candidate = |id: &String| Candidate { id: id.clone(), load: sum(&view, id) };
+    let (candidates, mut placement): (Vec<_>, _) =
+        (view.brokers.keys().map(candidate).collect(), Placement::default());
+    let (begun, count) = (clock.now(), orphans.len());
+    for (bundle, stats) in orphans {
+        let owner =
+            placement.pick(Duration::ZERO, &bundle, bundle_load(&stats), &candidates).expect("an owner");
+        view.brokers.get_mut(&owner).expect("a broker").insert(bundle, stats);
+    }
+    let placed = clock.now();
+    assert!(view.brokers.values().all(|bundles| (33..=34).contains(&bundles.len())));
+    assert_eq!(rounds(&mut Balancer::default(), &view, 0, 10), []);
+    println!(
+        "1,000 brokers: {count} bundles placed in {:.0?}, a round of balancing in {:.0?}",
+        placed - begun,
+        (clock.now() - placed) / 10
+    );
 }
