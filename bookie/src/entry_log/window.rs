@@ -63,6 +63,10 @@ impl Window {
 
     fn fill(&mut self, offset: u64, len: usize) -> io::Result<()> {
         let size = (len.max(CHUNK_BYTES) as u64).min(self.file_bytes - offset) as usize;
+        if let Some(chunk) = self.file.view_sealed(offset, size) {
+            (self.at, self.chunk) = (offset, chunk);
+            return Ok(());
+        }
         let mut chunk = BytesMut::zeroed(size);
         let kept = offset.checked_sub(self.at).and_then(|skip| self.chunk.get(skip as usize..));
         let kept = kept.unwrap_or_default();

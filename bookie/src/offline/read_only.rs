@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use magnetar_common::storage::{DirLock, File, Space, Storage};
+use magnetar_common::storage::{DirLock, File, Space, Storage, map_sealed};
 
 /// See the module. Files are opened for reading, which also works where nothing may be written.
 pub(super) struct ReadOnly(pub(super) Arc<dyn Storage>);
@@ -61,6 +61,10 @@ struct ReadOnlyFile(Arc<dyn File>);
 impl File for ReadOnlyFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)
+    }
+
+    fn view_sealed(&self, offset: u64, length: usize) -> Option<bytes::Bytes> {
+        map_sealed(&*self.0, offset, length)
     }
 
     fn write_all_at(&self, _: &[u8], _: u64) -> io::Result<()> {

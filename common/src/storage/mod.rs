@@ -4,11 +4,13 @@
 //! dropped the pages it could not write, and only the caller knows what that means.
 
 mod aligned;
+mod mapped;
 mod memory;
 mod real;
 mod sparing;
 
 pub use aligned::{ALIGNMENT, AlignedBuffer, align_up};
+pub use mapped::map_sealed;
 pub use memory::{MemoryStorage, Unsynced};
 pub use real::RealStorage;
 pub use sparing::SparingStorage;
@@ -102,6 +104,11 @@ pub trait Storage: Send + Sync + 'static {
 pub trait File: Send + Sync + 'static {
     /// Fills `buffer` from `offset`; `UnexpectedEof` when the file ends before.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Bytes of a sealed file without a copy, where it was opened for that: see [`map_sealed`]. `None`: read them.
+    fn view_sealed(&self, _offset: u64, _length: usize) -> Option<bytes::Bytes> {
+        None
+    }
+
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Writes all of `bytes` at `offset` and makes them durable, with what is needed to read them back (`RWF_DSYNC`).
