@@ -84,9 +84,19 @@ impl Disk {
         dir: usize,
         log: u64,
         entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
+        pace: entry_log::Pace<'_>,
     ) -> Result<(OpenLog, Vec<Run>), OpenError> {
         let path = &self.ledger_dirs[dir];
-        let written = entry_log::write(&self.storage, path, self.instance, log, entries);
+        let written = entry_log::Writer::create(
+            &self.storage,
+            &path.join(format::temporary_name(log)),
+            self.instance,
+            log,
+        )
+        .and_then(|mut writer| {
+            writer.add_paced(entries, pace)?;
+            writer.seal(&self.storage, path)
+        });
         if written.is_err() {
             // The next start removes what cannot be removed now.
             let _ = self.storage.remove(&path.join(format::temporary_name(log)));

@@ -1,13 +1,12 @@
 //! The flush thread: writes the write cache's active generation as an entry log, brings the checkpoint up to date, and
 //! lets the journal free its segments. In this order, each step durable before the next.
 
+use tokio::sync::watch;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
-
-use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
 
 use super::checkpointer::{Checkpointer, Covered, Written};
 use super::disk::OpenLog;
@@ -16,11 +15,6 @@ use super::{Engine, Limits, State};
 use crate::cache::Generation;
 use crate::entry_log::{self, Run};
 use crate::error::FatalError;
-
-/// The time in which the first generation counts as filled: a replay found its entries, which came before the start.
-/// Half of it is long enough to write a whole cache without disturbing clients, and short enough to have room again
-/// when adds come.
-const REPLAYED_IN: Duration = Duration::from_secs(6);
 
 /// Wakes the flush thread.
 pub(super) struct FlushSignal {
@@ -32,6 +26,8 @@ pub(super) struct FlushSignal {
     wanted: AtomicUsize,
     /// A generation waits for disk space.
     stuck: AtomicBool,
+    /// Whether the flush thread is at work.
+    running: watch::Sender<bool>,
 }
 
 /// How far flushes and checkpoints have come.
@@ -40,8 +36,6 @@ pub(super) struct Progress {
     checkpointer: Checkpointer,
     /// A generation taken from the cache that no log holds yet.
     pending: Option<Taken>,
-    /// When the last generation was taken; `None` since the start.
-    taken_at: Option<Duration>,
 }
 
 /// How a generation is written to its log.
@@ -65,7 +59,7 @@ pub(super) struct Taken {
 impl Progress {
     /// What the start found and wrote. `pending` is what it had no space for.
     pub(super) fn new(covered: Covered, checkpointer: Checkpointer, pending: Option<Taken>) -> Self {
-        Progress { covered, checkpointer, pending, taken_at: None }
+        Progress { covered, checkpointer, pending }
     }
 }
 
@@ -81,6 +75,7 @@ impl FlushSignal {
             state: Mutex::default(),
             changed: Condvar::new(),
             wanted: AtomicUsize::new(0),
+            running: watch::Sender::new(false),
             stuck: AtomicBool::new(progress.pending.is_some()),
             progress: Mutex::new(progress),
         }
@@ -89,6 +84,15 @@ impl FlushSignal {
     /// Whether a flush waits for disk space.
     pub(super) fn is_stuck(&self) -> bool {
         self.stuck.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the running flush without hurrying it. Cancel-safe.
+    pub(super) async fn ended(&self) {
+        let mut running = self.running.subscribe();
+        if *running.borrow_and_update() {
+            // It cannot fail: the sender is borrowed.
+            let _ = running.changed().await;
+        }
     }
 
     /// Waits for the running flush, which then goes on without pauses, and keeps the next one from beginning.
@@ -103,13 +107,13 @@ impl FlushSignal {
         progress
     }
 
-    /// Blocks for `pause`, or until a thread waits for the flush to end.
-    fn linger(&self, pause: Duration) {
+    /// Blocks for `pause`; false as soon as a thread waits for the flush to end.
+    pub(super) fn linger(&self, pause: Duration) -> bool {
         let state = self.state.lock().expect("nothing panics while holding the flush signal");
         let idle = |state: &mut Signal| {
             !state.requested && !state.stopping && self.wanted.load(Ordering::Relaxed) == 0
         };
-        drop(self.changed.wait_timeout_while(state, pause, idle));
+        self.changed.wait_timeout_while(state, pause, idle).is_ok_and(|(_, waited)| waited.timed_out())
     }
 
     /// Has a flush begin, after the one that runs.
@@ -160,8 +164,11 @@ impl<T: Send + 'static> Engine<T> {
         let engine = self.clone();
         std::thread::Builder::new().name("bookie-flush".into()).spawn(move || {
             while engine.flush.wait() {
+                engine.flush.running.send_replace(true);
+                let flushed = engine.flush(Haste::Paced);
+                engine.flush.running.send_replace(false);
                 // On a full disk the flush is requested again after the next look at the free space.
-                if let Err(error) = engine.flush(Haste::Paced) {
+                if let Err(error) = flushed {
                     engine.fail(error);
                     return;
                 }
@@ -215,17 +222,12 @@ impl<T: Send + 'static> Engine<T> {
         let Taken { generation, sequence, log } = taken;
         if !generation.is_empty() {
             let begun = self.metrics.now();
-            let since = progress.taken_at.replace(begun);
-            let filled_in = since.map_or(REPLAYED_IN, |since| begun.saturating_sub(since));
-            let written = self.write_log(log, || {
-                let mut pace = FlushPace::new(begun, filled_in, generation.bytes() as u64);
-                generation.sorted().inspect(move |(_, _, body)| {
-                    let due = pace.wrote(body.len()).filter(|_| haste == Haste::Paced);
-                    let pause = due.map_or(Duration::ZERO, |due| due.saturating_sub(self.metrics.now()));
-                    if !pause.is_zero() {
-                        self.flush.linger(pause);
-                    }
-                })
+            let (cache_bytes, bytes) = (self.limits.write_cache_bytes as u64, generation.bytes() as u64);
+            let generation_bytes = (cache_bytes / 2).min(cache_bytes.saturating_sub(bytes)).max(1);
+            let pace = FlushPace { begun, bytes, generation_bytes };
+            let written = self.write_log(log, &generation, &|written| match haste {
+                Haste::Paced => self.keep_pace(&pace, written),
+                Haste::AtOnce => entry_log::CHUNK_BYTES,
             });
             self.metrics.storage.flush_log.ended(self.metrics.now() - begun, &written);
             let Some((open, runs)) = written? else {
@@ -258,22 +260,41 @@ impl<T: Send + 'static> Engine<T> {
         Ok(recorded)
     }
 
+    /// Blocks until the next piece of a log is due, and returns its size.
+    pub(super) fn keep_pace(&self, pace: &FlushPace, written: u64) -> usize {
+        if self.room.available_permits() == 0 {
+            // Nothing is added because adds wait for this flush.
+            return entry_log::CHUNK_BYTES;
+        }
+        let added = self.lock().cache.active.bytes() as u64;
+        let (pause, piece) = pace.next(self.metrics.now(), written, added, self.journal_pause());
+        if self.flush.linger(pause) { piece } else { entry_log::CHUNK_BYTES }
+    }
+
+    /// For how long a background writer gives way to the journal after a piece.
+    pub(super) fn journal_pause(&self) -> Duration {
+        self.journal.queue.sync_time.pause(self.metrics.now())
+    }
+
     fn take_generation(&self) -> Taken {
         let mut state = self.lock();
         state.journal_bytes = 0;
+        // Adds asked for this very flush until now. Left standing, that would end its pauses, and begin another one at once.
+        self.flush.state.lock().expect("nothing panics while holding the flush signal").requested = false;
         // Everything in this generation, and every fact of the ledger table so far, has at most this sequence.
         let sequence = self.journal.queue.last_assigned();
         Taken { generation: state.cache.swap(), sequence, log: state.take_log_id() }
     }
 
     /// Writes a log into some ledger directory; `None` when all are full. Blocks.
-    pub(super) fn write_log<I: Iterator<Item = (LedgerId, EntryId, Bytes)>>(
+    fn write_log(
         &self,
         log: u64,
-        sorted: impl Fn() -> I,
+        generation: &Generation,
+        pace: entry_log::Pace<'_>,
     ) -> Result<Option<(OpenLog, Vec<Run>)>, FatalError> {
         let write = |dir| {
-            let written = self.disk.write_log(dir, log, sorted())?;
+            let written = self.disk.write_log(dir, log, generation.sorted(), pace)?;
             // What went into a directory that was replaced meanwhile is not found by a restart.
             match self.presence.lost_ledgers(dir) {
                 Some(problem) => {

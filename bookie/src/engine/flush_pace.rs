@@ -1,44 +1,54 @@
-//! Spreads the writing of a generation over half the time in which it filled.
+//! Spreads the writing of a generation over the time in which the next one fills.
 //!
-//! In one go it would take a processor and the disk for a tenth of a second, and hold up the journal's syncs and the
-//! answers to adds. The next generation cannot be full before the other half of that time has passed, unless entries
-//! come faster than before: then the next request for a flush ends the pauses.
+//! In one go it would hold up the journal's syncs; too slowly, and adds would wait for room. Within these bounds it gives way to
+//! the journal.
 
 use std::time::Duration;
 
-/// Written between two waits: long enough that they cost nothing, short enough to be no burst.
-const STEP_BYTES: u64 = 1 << 20;
+use crate::entry_log::CHUNK_BYTES;
 
-/// At most, however slowly entries come: the journal keeps its segments until the flush ends.
-const SPAN_MAX: Duration = Duration::from_secs(5);
+/// Written at a time at ordinary rates: a sync waits for one such piece at most.
+const PIECE_BYTES: usize = 64 << 10;
+/// From this rate of adds on, bandwidth counts more than that.
+const BUSY_BYTES_PER_SECOND: f64 = 32e6;
+/// The flush ends when the next generation is so full: at the earliest, and beside a slow journal.
+const EARLIEST: f64 = 0.5;
+const LATEST: f64 = 0.8;
+/// Entries that come more slowly count as filling a generation in this time: the journal keeps its segments until the flush
+/// ends.
+const FILL_SECONDS_MAX: f64 = 10.0;
+/// A shorter pause is not worth its wake-up, and a longer one would miss a change of the rate.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The plan of one flush.
-#[derive(Debug)]
 pub(super) struct FlushPace {
-    begun: Duration,
-    span: Duration,
-    /// In all.
-    bytes: u64,
-    written: u64,
-    /// Bytes written at which the next pause comes.
-    until: u64,
+    pub(super) begun: Duration,
+    /// To be written.
+    pub(super) bytes: u64,
+    /// At which the next generation is full.
+    pub(super) generation_bytes: u64,
 }
 
 impl FlushPace {
-    /// For `bytes` that came in `filled_in`.
-    pub(super) fn new(now: Duration, filled_in: Duration, bytes: u64) -> Self {
-        FlushPace { begun: now, span: (filled_in / 2).min(SPAN_MAX), bytes, written: 0, until: STEP_BYTES }
-    }
-
-    /// Notes that `bytes` more are written; returns the time before which no more should be, once a step is done.
-    pub(super) fn wrote(&mut self, bytes: usize) -> Option<Duration> {
-        self.written += bytes as u64;
-        if self.written < self.until {
-            return None;
-        }
-        self.until = self.written + STEP_BYTES;
-        let part = (self.written as f64 / self.bytes as f64).min(1.0);
-        Some(self.begun + self.span.mul_f64(part))
+    /// The pause before the next piece, and its size, when so many bytes were `written` and `added` since the beginning.
+    pub(super) fn next(
+        &self,
+        now: Duration,
+        written: u64,
+        added: u64,
+        journal_pause: Duration,
+    ) -> (Duration, usize) {
+        let elapsed = now - self.begun;
+        let rate = added as f64 / elapsed.max(PAUSE_MIN).as_secs_f64();
+        let fill_seconds = (self.generation_bytes as f64 / rate).min(FILL_SECONDS_MAX);
+        let part = (written as f64 / self.bytes as f64).min(1.0);
+        let until = |share: f64| Duration::from_secs_f64(fill_seconds * share * part).saturating_sub(elapsed);
+        let (pause, piece) = match rate < BUSY_BYTES_PER_SECOND {
+            true => (journal_pause.clamp(until(EARLIEST), until(LATEST)), PIECE_BYTES),
+            false => (until(EARLIEST), CHUNK_BYTES),
+        };
+        (if pause < PAUSE_MIN { Duration::ZERO } else { pause.min(PAUSE_MAX) }, piece)
     }
 }
 
@@ -46,23 +56,38 @@ impl FlushPace {
 mod tests {
     use super::*;
 
-    const MIB: u64 = 1 << 20;
+    const BYTES: u64 = 32_000_000;
+
+    /// Tenths of a second that a flush takes on a disk that takes no time, and its last piece. `added`: bytes by seconds.
+    fn flush(added: impl Fn(f64) -> f64, journal_ms: u64) -> (f64, usize) {
+        let pace = FlushPace { begun: Duration::ZERO, bytes: BYTES, generation_bytes: BYTES };
+        let (mut now, mut written, mut piece) = (Duration::ZERO, 0, 0);
+        while written < BYTES {
+            let next =
+                pace.next(now, written, added(now.as_secs_f64()) as u64, Duration::from_millis(journal_ms));
+            (now, written, piece) = (now + next.0, written + next.1 as u64, next.1);
+        }
+        ((now.as_secs_f64() * 10.0).round(), piece)
+    }
 
     #[test]
-    fn a_flush_takes_half_the_time_in_which_its_entries_came() {
-        let now = Duration::from_secs(100);
-        let mut pace = FlushPace::new(now, Duration::from_secs(2), 4 * MIB);
-        let mut due = Vec::new();
-        for _ in 0..4 * 1024 {
-            due.extend(pace.wrote(1024));
-        }
-        let after: Vec<u128> = due.iter().map(|due| (*due - now).as_millis()).collect();
-        assert_eq!(after, [250, 500, 750, 1000]);
+    fn a_flush_takes_half_the_time_in_which_the_next_generation_fills() {
+        assert_eq!(flush(|seconds| 16e6 * seconds, 0), (10.0, PIECE_BYTES));
+        assert_eq!(flush(|seconds| 160e6 * seconds, 0), (1.0, CHUNK_BYTES));
+    }
+
+    #[test]
+    fn it_gives_way_to_a_slow_journal_but_ends_before_the_cache_is_full() {
+        assert_eq!(flush(|seconds| 16e6 * seconds, 10).0, 16.0);
+    }
+
+    #[test]
+    fn it_keeps_up_with_a_load_that_begins_meanwhile() {
+        assert_eq!(flush(|seconds| 16e6 * (seconds - 1.0).max(0.0), 0).0, 20.0);
     }
 
     #[test]
     fn what_came_slowly_does_not_wait_in_the_journal_for_long() {
-        let mut pace = FlushPace::new(Duration::ZERO, Duration::from_secs(3600), 2 * MIB);
-        assert_eq!(pace.wrote(2 * MIB as usize), Some(SPAN_MAX));
+        assert_eq!(flush(|_| 0.0, 0).0, 50.0);
     }
 }

@@ -191,7 +191,7 @@ impl<'a> Loader<'a> {
     fn flush(&mut self, covered: u64) -> Result<(), OpenError> {
         let generation = self.state.cache.swap();
         let log = self.state.take_log_id();
-        let write = |dir| self.disk.write_log(dir, log, generation.sorted());
+        let write = |dir| self.disk.write_log(dir, log, generation.sorted(), &|_| entry_log::CHUNK_BYTES);
         let written = self.dirs.in_some_dir(log, entry_log::OpenError::io, write);
         let Some((open, runs)) = written.map_err(FatalError::entry_log)? else {
             tracing::error!(

@@ -455,3 +455,24 @@ fn a_damaged_entry_spoils_neither_those_before_it_nor_those_after() {
         }
     }
 }
+
+#[test]
+fn adds_that_asked_for_a_flush_do_not_hurry_it_once_it_has_taken_them() {
+    let engine = open_by(Engine::open_stepped, &memory(&[JOURNAL, LEDGERS]), limits()).unwrap().engine;
+    let mut turn = engine.turn();
+    turn.add(add(1, 0)).unwrap();
+    turn.finish(engine.room.clone().try_acquire_many_owned(1 << 19).ok(), None);
+    let may_pause = || engine.flush.linger(std::time::Duration::ZERO);
+    assert!(engine.step_journal() && !may_pause(), "half of the cache is full");
+    assert!(engine.flush_now().unwrap() && may_pause());
+}
+
+#[test]
+fn a_flush_takes_the_whole_disk_while_adds_wait_for_room() {
+    let (_, Running { engine, .. }) = new();
+    let pace =
+        flush_pace::FlushPace { begun: engine.metrics.now(), bytes: 1 << 19, generation_bytes: 1 << 19 };
+    assert!(engine.keep_pace(&pace, 0) < entry_log::CHUNK_BYTES);
+    let _all = engine.room.try_acquire_many(1 << 20).unwrap();
+    assert_eq!(engine.keep_pace(&pace, 0), entry_log::CHUNK_BYTES);
+}

@@ -19,4 +19,6 @@ pub use self::reader::OpenError;
 pub(crate) use self::reader::{Log, Unreadable};
 pub(crate) use self::scan::{Found, Scan, Stretch};
 pub(crate) use self::window::Window;
-pub(crate) use self::writer::{Writer, write};
+#[cfg(test)]
+pub(crate) use self::writer::write;
+pub(crate) use self::writer::{CHUNK_BYTES, Pace, Writer};

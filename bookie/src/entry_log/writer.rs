@@ -13,7 +13,7 @@
 //! | direct, 64 KiB | 307 | 306 | 662 | 20825 | 36802 |
 //!
 //! The median grows by the time of one chunk, for which the journal may have to wait. Smaller chunks cost a third of
-//! the bandwidth and gain less than that.
+//! the bandwidth, so a flush uses them only while it has time.
 
 use std::io;
 use std::path::Path;
@@ -32,12 +32,16 @@ use crate::files::create_direct_afresh;
 use crate::identity::InstanceId;
 
 /// Write size: large enough for full device bandwidth, small enough not to hold up the journal's syncs for long.
-const CHUNK_BYTES: usize = 256 << 10;
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
 const _: () = assert!(CHUNK_BYTES.is_multiple_of(ALIGNMENT));
 
+/// Called after a chunk with the bytes written so far. May block; returns the size of the next chunk.
+pub(crate) type Pace<'a> = &'a dyn Fn(u64) -> usize;
+
 /// Writes log number `log` into `dir` from entries in ascending (ledger, entry) order without duplicates, and returns
 /// its size in bytes. The log is durable under its name when this returns. Blocks.
+#[cfg(test)]
 pub(crate) fn write(
     storage: &Arc<dyn Storage>,
     dir: &Path,
@@ -69,7 +73,12 @@ impl Writer {
         log: u64,
     ) -> io::Result<Writer> {
         let file = create_direct_afresh(&**storage, path)?;
-        let mut out = Output { file, flushed: 0, chunk: AlignedBuffer::with_capacity(CHUNK_BYTES) };
+        let mut out = Output {
+            file,
+            flushed: 0,
+            chunk_bytes: CHUNK_BYTES,
+            chunk: AlignedBuffer::with_capacity(CHUNK_BYTES),
+        };
         out.put(&encode_header(instance, log))?;
         Ok(Writer { instance, log, out, slots: Vec::new(), runs: Vec::new() })
     }
@@ -103,6 +112,23 @@ impl Writer {
         mut entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
     ) -> io::Result<()> {
         entries.try_for_each(|(ledger, entry, body)| self.add(ledger, entry, &body))
+    }
+
+    /// Adds entries as [`add`](Self::add) does, at a pace. Blocks.
+    pub(crate) fn add_paced(
+        &mut self,
+        entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
+        pace: Pace<'_>,
+    ) -> io::Result<()> {
+        for (ledger, entry, body) in entries {
+            let before = self.out.flushed;
+            self.add(ledger, entry, &body)?;
+            if self.out.flushed > before {
+                self.out.chunk_bytes =
+                    pace(self.out.flushed).max(self.out.chunk.len()).next_multiple_of(ALIGNMENT);
+            }
+        }
+        Ok(())
     }
 
     /// Completes the log, which was begun in `dir` under its [temporary name](temporary_name), and returns its size in
@@ -143,6 +169,8 @@ impl Writer {
 struct Output {
     file: Arc<dyn File>,
     flushed: u64,
+    /// A multiple of [`ALIGNMENT`], and no less than what `chunk` holds.
+    chunk_bytes: usize,
     chunk: AlignedBuffer,
 }
 
@@ -152,8 +180,8 @@ impl Output {
     }
 
     fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        while self.chunk.len() + bytes.len() >= CHUNK_BYTES {
-            let (fitting, rest) = bytes.split_at(CHUNK_BYTES - self.chunk.len());
+        while self.chunk.len() + bytes.len() >= self.chunk_bytes {
+            let (fitting, rest) = bytes.split_at(self.chunk_bytes - self.chunk.len());
             self.chunk.extend_from_slice(fitting);
             self.flush()?;
             bytes = rest;
@@ -212,5 +240,20 @@ mod tests {
             let slot = runs[0].slot_of(EntryId(1)).unwrap();
             assert_eq!(log.read(slot, 1, 0).unwrap(), [stored]);
         }
+    }
+
+    #[test]
+    fn a_log_is_the_same_whatever_pieces_it_was_written_in() {
+        let (storage, dir) = (crate::testing::memory(&["/logs"]), Path::new("/logs"));
+        let entries =
+            || (0..60).map(|n| (LedgerId(1), EntryId(n), Bytes::from(vec![n as u8; 1 << (n % 20)])));
+        write(&storage, dir, instance(), 1, entries()).unwrap();
+        let mut paced = Writer::create(&storage, &dir.join("paced"), instance(), 1).unwrap();
+        paced
+            .add_paced(entries(), &|written| [ALIGNMENT, 64 << 10, CHUNK_BYTES][written as usize % 3])
+            .unwrap();
+        paced.finish().unwrap();
+        let content = |name: &str| crate::testing::content(&storage, &dir.join(name));
+        assert!(content("paced") == content(&file_name(1)));
     }
 }

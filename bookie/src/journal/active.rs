@@ -11,7 +11,7 @@ use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, is_full};
 
 /// Zeros written ahead of small batches: less than a millisecond each time, and it saves a commit of metadata for each
 /// batch that goes there.
-pub(super) const FILL_BYTES: u64 = 1 << 20;
+pub(super) const FILL_BYTES: u64 = 256 << 10;
 
 /// A batch of at least this size goes to blocks that are only reserved: it would otherwise be written twice, to save
 /// one commit.

@@ -27,10 +27,10 @@ const FREE_FILES_MIN: usize = 2;
 const NO_SPACE: &str = "no space for a journal segment: free some on the journal's disk";
 
 /// Zeros written at a time to a file that is prepared: the journal waits for one such write at most.
-pub(super) const ZEROS: usize = 256 << 10;
+pub(super) const ZEROS: usize = 64 << 10;
 
 /// Space for a restart on a full disk to store fences: a header, and the zeros that come before small records.
-const SHORT_SPARE_BYTES: u64 = FILL_BYTES + 2 * ALIGNMENT as u64;
+const SHORT_SPARE_BYTES: u64 = 4 * FILL_BYTES + 2 * ALIGNMENT as u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Segment {

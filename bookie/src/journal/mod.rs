@@ -21,6 +21,7 @@ mod runner;
 pub(crate) mod segment;
 #[cfg(test)]
 mod space_tests;
+mod sync_time;
 #[cfg(test)]
 mod tests;
 pub(crate) mod walk;

@@ -5,10 +5,10 @@
 //! blocks written before, and overwrites the mark that stands in the header's place. A file that still has its mark after a
 //! restart is free.
 //!
-//! The zeros come at a pace: in one burst they would hold up the journal's own syncs.
+//! The zeros come no faster than the journal needs them: in one burst they would hold up its syncs.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,10 +17,12 @@ use magnetar_common::storage::File;
 use super::files::{Files, ZEROS};
 use crate::identity::InstanceId;
 
-/// Between two pieces of zeros: 64 MiB a second at most. A journal that is faster cuts the filling short.
-const PAUSE: Duration = Duration::from_millis(4);
-
+/// Between two pieces of zeros while they are behind the journal: 64 MiB a second at most. A journal that is faster cuts the
+/// filling short.
+const PAUSE: Duration = Duration::from_millis(1);
 const _: () = assert!(ZEROS as u128 * (1000 / PAUSE.as_millis()) <= 64 << 20);
+/// While they are ahead of it.
+const LONG_PAUSE: Duration = Duration::from_millis(10);
 
 /// The file to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +54,8 @@ pub(super) struct Preallocation {
     changed: Condvar,
     /// [`take`](Self::take) will return an error.
     failed: AtomicBool,
+    /// What the journal has written since the file was wanted.
+    journal_bytes: AtomicU64,
     /// Whether a thread [runs](Self::run); otherwise [`want`](Self::want) makes the file.
     has_thread: bool,
 }
@@ -59,7 +63,14 @@ pub(super) struct Preallocation {
 impl Preallocation {
     pub(super) fn new(files: Arc<Files>, has_thread: bool) -> Self {
         let failed = AtomicBool::new(false);
-        Preallocation { files, state: Mutex::default(), changed: Condvar::new(), failed, has_thread }
+        Preallocation {
+            files,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            failed,
+            journal_bytes: AtomicU64::new(0),
+            has_thread,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -69,6 +80,7 @@ impl Preallocation {
 
     /// Asks for the file of the next segment, at most once for each. Without a thread, blocks and makes it.
     pub(super) fn want(&self, wanted: Wanted) {
+        self.journal_bytes.store(0, Ordering::Relaxed);
         if self.has_thread {
             *self.lock() = State::Wanted(wanted);
             self.changed.notify_all();
@@ -76,6 +88,10 @@ impl Preallocation {
             *self.lock() = State::Working { hurry: false };
             self.make(wanted);
         }
+    }
+
+    pub(super) fn journal_wrote(&self, bytes: u64) {
+        self.journal_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Whether the file could not be made, for another reason than want of space: the journal must not go on.
@@ -125,10 +141,15 @@ impl Preallocation {
         let panicked = io::Error::other("the thread that prepares journal segments panicked");
         let mut working = Working { preallocation: self, made: Err(panicked) };
         let at_leisure = |state: &mut State| matches!(state, State::Working { hurry: false });
+        let zeros = std::cell::Cell::new(0);
         let is_urgent = || {
+            zeros.set(zeros.get() + ZEROS as u64);
+            // A whole segment is due when the journal has written half of one.
+            let is_ahead = zeros.get() > self.journal_bytes.load(Ordering::Relaxed) * 9 / 4;
+            let pause = if is_ahead { LONG_PAUSE } else { PAUSE };
             let mut state = self.lock();
             if self.has_thread {
-                let waited = self.changed.wait_timeout_while(state, PAUSE, at_leisure);
+                let waited = self.changed.wait_timeout_while(state, pause, at_leisure);
                 state = waited.unwrap_or_else(PoisonError::into_inner).0;
             }
             !at_leisure(&mut state)

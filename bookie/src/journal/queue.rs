@@ -9,6 +9,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::record::Record;
+use super::sync_time::SyncTime;
 
 /// A batch grows no larger: beyond a few MiB a longer write only adds latency.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -27,6 +28,8 @@ struct State<T> {
     durable: u64,
     /// Threads in [`Queue::wait_durable`]: without any, a system call to wake them is saved.
     waiting_for_progress: usize,
+    /// The journal thread waits for work, and was not woken yet.
+    is_idle: bool,
     /// The journal thread waits for disk space.
     short_of_space: bool,
     stopping: bool,
@@ -57,6 +60,7 @@ pub(crate) struct Queue<T> {
     progress: Condvar,
     /// Bytes that were written to fill up blocks since [`Queue::take_padding_bytes`].
     padding_bytes: AtomicU64,
+    pub(crate) sync_time: SyncTime,
 }
 
 /// The journal has failed, or was stopped before the record became durable.
@@ -71,6 +75,7 @@ impl<T> Queue<T> {
                 next_sequence,
                 durable: next_sequence - 1,
                 waiting_for_progress: 0,
+                is_idle: false,
                 short_of_space: false,
                 stopping: false,
                 failed: false,
@@ -78,6 +83,7 @@ impl<T> Queue<T> {
             work: Condvar::new(),
             progress: Condvar::new(),
             padding_bytes: AtomicU64::new(0),
+            sync_time: SyncTime::default(),
         }
     }
 
@@ -103,7 +109,9 @@ impl<T> Queue<T> {
         state.next_sequence += submission.records.len() as u64;
         let last = state.next_sequence - 1;
         state.waiting.push_back(submission);
-        if state.waiting.len() == 1 {
+        if std::mem::take(&mut state.is_idle) {
+            // Or it would wake only to wait for the lock.
+            drop(state);
             self.work.notify_one();
         }
         last
@@ -116,6 +124,7 @@ impl<T> Queue<T> {
             if state.stopping {
                 return false;
             }
+            state.is_idle = true;
             state = self.work.wait(state).expect("nothing panics while holding the journal queue");
         }
         state.take(into);

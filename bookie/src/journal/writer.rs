@@ -140,7 +140,10 @@ impl<T> Writer<T> {
         assert_eq!(bytes.len(), length, "a batch has the room that was made for it");
         let since = self.metrics.now();
         let written = self.device.write(&*file, &bytes, offset);
-        self.metrics.journal.synced(records, length as u64, self.metrics.now() - since, written.is_ok());
+        let ended = self.metrics.now();
+        self.metrics.journal.synced(records, length as u64, ended - since, written.is_ok());
+        self.queue.sync_time.record(since, ended);
+        self.preallocation.journal_wrote(length as u64);
         if bytes.capacity() <= BUFFER_KEEP_BYTES {
             self.buffer = bytes;
         }

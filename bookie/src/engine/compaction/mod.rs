@@ -39,7 +39,7 @@ const LOW_SPACE_LIVE_RATIO: f64 = 0.95;
 pub(crate) const SMALL_PART: u64 = 16;
 
 /// Copied between two looks at the clock.
-const STEP_BYTES: u64 = 1 << 20;
+const STEP_BYTES: u64 = crate::entry_log::CHUNK_BYTES as u64;
 
 /// When and how fast logs are rewritten.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +86,7 @@ impl<T: Send + 'static> Compactor<T> {
     /// Removes and rewrites logs until nothing is worth it. `unreadable` are logs left alone.
     async fn pass(&self, unreadable: &mut HashSet<u64>) -> Result<(), FatalError> {
         let counts = &self.engine.metrics().gc;
+        self.let_flush_end().await;
         let is_low = self.engine.mode().borrow().is_low_on_space();
         let dropped = blocking(&self.engine, |engine| engine.drop_dead_logs()).await??;
         counts.reclaimed_deletion_bytes.add(dropped);
@@ -132,9 +133,20 @@ impl<T: Send + 'static> Compactor<T> {
         Ok(())
     }
 
+    /// Before a step that excludes flushes, and so would make the running one write its rest in a burst.
+    async fn let_flush_end(&self) {
+        let mut mode = self.engine.mode();
+        tokio::select! {
+            () = self.engine.flush.ended() => {}
+            () = self.stop.wait() => {}
+            _ = mode.wait_for(|mode| mode.is_low_on_space()) => {}
+        }
+    }
+
     /// Rewrites these logs as one, no faster than allowed; returns the bytes freed, or `None` when stopped on the way.
     async fn rewrite(&self, victims: &[u64]) -> Result<Option<u64>, CompactError> {
         let logs = victims.to_vec();
+        self.let_flush_end().await;
         let mut under_way = blocking(&self.engine, move |engine| engine.begin_compaction(&logs)).await??;
         let mut pace = RateLimit::new(self.clock.clone(), self.settings.bytes_per_second);
         let step = pace.step(STEP_BYTES);
@@ -143,10 +155,11 @@ impl<T: Send + 'static> Compactor<T> {
             let (rest, copied) = blocking(&self.engine, copy).await??;
             under_way = rest;
             if copied == 0 {
+                self.let_flush_end().await;
                 let finish = |engine: &Engine<T>| engine.finish_compaction(under_way);
                 return Ok(Some(blocking(&self.engine, finish).await??));
             }
-            pace.took(copied, &self.stop).await;
+            tokio::join!(pace.took(copied, &self.stop), self.clock.sleep(self.engine.journal_pause()));
             if self.stop.requested() {
                 blocking(&self.engine, |engine| engine.abandon_compaction(under_way)).await?;
                 return Ok(None);
