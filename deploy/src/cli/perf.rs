@@ -69,6 +69,9 @@ struct ProduceArgs {
     /// Producers of each topic
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     producers: u32,
+    /// Give messages so many different keys, in turn; for key_shared use --no-batching too
+    #[arg(long, default_value_t = 0)]
+    keys: u64,
     /// A batch is sent at so many messages, at so many bytes, or so many milliseconds after its first message
     #[arg(long, value_name = "MESSAGES,BYTES,MS", default_value = "1000,131072,1", value_parser = batch_limits,
           conflicts_with = "no_batching")]
@@ -149,6 +152,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
                     rate: args.rate,
                     size: args.size as usize,
                     producers: args.producers,
+                    keys: args.keys,
                     batching,
                     batch_delay,
                     max_outstanding: args.max_outstanding as usize,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::{Environment, telemetry};
 use tokio::task::JoinSet;
@@ -37,25 +38,20 @@ pub(crate) struct ConsumeConfig {
 pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::Result<()> {
     let clock = Environment::system().clock;
     let received = Arc::new(AtomicU64::new(0));
-    let mut recorders = Vec::new();
+    let recorders = Shared::pool();
     let mut workers = JoinSet::new();
-    for topic in &config.target.topics {
-        for partition in client.partitions(topic).await? {
-            for _ in 0..config.consumers {
-                let subscribe = Subscribe {
-                    topic: partition.clone(),
-                    subscription: config.subscription.clone(),
-                    kind: config.kind,
-                    from_earliest: config.from_earliest,
-                    queue: config.queue,
-                };
-                let consumer = client.consumer(subscribe).await?;
-                let recorder = Shared::new();
-                recorders.push(recorder.clone());
-                let wanted = config.limits.messages;
-                workers.spawn(work(consumer, clock.clone(), recorder, received.clone(), wanted));
-            }
-        }
+    let subscribe = |topic| {
+        client.consumer(Subscribe {
+            topic,
+            subscription: config.subscription.clone(),
+            kind: config.kind,
+            from_earliest: config.from_earliest,
+            queue: config.queue,
+        })
+    };
+    for consumer in config.target.open(client, config.consumers, subscribe).await? {
+        let recorder = recorders[workers.len() % recorders.len()].clone();
+        workers.spawn(work(consumer, clock.clone(), recorder, received.clone(), config.limits.messages));
     }
     telemetry::say("receiving");
     let figures = report::run(workers, &recorders, &clock, &config.target, config.limits).await?;
@@ -70,7 +66,8 @@ async fn work(
     received: Arc<AtomicU64>,
     wanted: Option<u64>,
 ) -> anyhow::Result<()> {
-    let mut acks_due = clock.sleep(ACK_DELAY);
+    // No timer runs for a consumer that gets nothing: there may be thousands.
+    let mut acks_due = None;
     while wanted.is_none_or(|wanted| received.load(Ordering::Relaxed) < wanted) {
         tokio::select! {
             entry = consumer.receive() => {
@@ -83,11 +80,12 @@ async fn work(
                     }
                 });
                 consumer.ack(&entry);
+                acks_due.get_or_insert_with(|| clock.sleep(ACK_DELAY));
                 received.fetch_add(messages.len() as u64, Ordering::Relaxed);
             }
-            () = &mut acks_due => {
+            Some(()) = OptionFuture::from(acks_due.as_mut()) => {
                 consumer.flush_acks();
-                acks_due = clock.sleep(ACK_DELAY);
+                acks_due = None;
             }
         }
     }

@@ -14,8 +14,11 @@ mod stats;
 
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt, stream};
+
 pub(crate) use self::consume::{ConsumeConfig, consume};
 pub(crate) use self::produce::{ProduceConfig, produce};
+use crate::client::{Client, ClientError};
 
 /// Where to work and how to tell about it.
 #[derive(Clone, Debug)]
@@ -23,6 +26,24 @@ pub(crate) struct Target {
     pub(crate) topics: Vec<String>,
     /// The summary is JSON on stdout, and the periodic lines move to stderr.
     pub(crate) json: bool,
+}
+
+/// Producers or consumers that are being created at a time.
+const OPENING_MAX: usize = 64;
+
+impl Target {
+    /// What `open` makes of each partition of each topic, `each` times.
+    async fn open<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        client: &Client,
+        each: u32,
+        open: impl Fn(String) -> F,
+    ) -> Result<Vec<T>, ClientError> {
+        let asked = stream::iter(&self.topics).map(|topic| client.partitions(topic));
+        let partitions: Vec<String> = asked.buffered(OPENING_MAX).try_concat().await?;
+        let all = partitions.into_iter().flat_map(|partition| std::iter::repeat_n(partition, each as usize));
+        stream::iter(all).map(open).buffered(OPENING_MAX).try_collect().await
+    }
 }
 
 /// When to end.

@@ -27,6 +27,8 @@ pub(crate) struct ProduceConfig {
     pub(crate) size: usize,
     /// Of each topic.
     pub(crate) producers: u32,
+    /// Keys that messages have in turn; 0 is none.
+    pub(crate) keys: u64,
     pub(crate) batching: Batching,
     /// How long after its first message a batch is sent at the latest.
     pub(crate) batch_delay: Duration,
@@ -37,17 +39,11 @@ pub(crate) struct ProduceConfig {
 /// Publishes until a limit or a signal, then prints the summary.
 pub(crate) async fn produce(client: &Client, config: ProduceConfig) -> anyhow::Result<()> {
     let left = Arc::new(AtomicU64::new(config.limits.messages.unwrap_or(u64::MAX)));
-    let mut producers = Vec::new();
-    for topic in &config.target.topics {
-        for partition in client.partitions(topic).await? {
-            for _ in 0..config.producers {
-                producers.push(client.producer::<u64>(&partition, config.batching).await?);
-            }
-        }
-    }
+    let create = |topic: String| async move { client.producer::<u64>(&topic, config.batching).await };
+    let producers = config.target.open(client, config.producers, create).await?;
     let count = producers.len() as f64;
     let start_ns = unix_nanos();
-    let mut recorders = Vec::new();
+    let recorders = Shared::pool();
     let mut workers = JoinSet::new();
     for (number, producer) in producers.into_iter().enumerate() {
         // Producers take turns within one interval of the whole rate.
@@ -55,13 +51,13 @@ pub(crate) async fn produce(client: &Client, config: ProduceConfig) -> anyhow::R
             let turn_ns = (number as f64 * 1e9 / config.rate) as u64;
             Schedule::new(start_ns + turn_ns, config.rate / count)
         });
-        let recorder = Shared::new();
-        recorders.push(recorder.clone());
+        let recorder = recorders[workers.len() % recorders.len()].clone();
         let worker = Worker {
             producer,
             pace,
             left: left.clone(),
             template: filler(config.size),
+            keys: config.keys,
             recorder,
             batch_due_ns: None,
             batch_delay_ns: u64::try_from(config.batch_delay.as_nanos()).unwrap_or(u64::MAX),
@@ -96,6 +92,7 @@ struct Worker {
     /// Messages that may still be sent, shared by all workers.
     left: Arc<AtomicU64>,
     template: BytesMut,
+    keys: u64,
     recorder: Shared,
     /// When the open batch must go; None while there is none.
     batch_due_ns: Option<u64>,
@@ -138,10 +135,9 @@ impl Worker {
             };
             let claimed =
                 self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-            if claimed.is_err() {
-                return Ok(false);
-            }
-            let message = Message { payload: self.payload(due_ns), key: None };
+            let Ok(left) = claimed else { return Ok(false) };
+            let key = left.checked_rem(self.keys).map(|key| key.to_string());
+            let message = Message { payload: self.payload(due_ns), key };
             self.producer.send(message, due_ns)?;
             if self.producer.waiting() == 0 {
                 self.batch_due_ns = None;

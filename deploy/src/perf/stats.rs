@@ -75,13 +75,21 @@ impl Recorder {
     }
 }
 
-/// A recorder that one worker fills while the reporter empties it; the lock is held for a batch at most.
+/// Workers share so many recorders: thousands of histograms would take gigabytes, and long to add up.
+const RECORDERS: usize = 8;
+
+/// A recorder that workers fill while the reporter empties it; the lock is held for a batch at most.
 #[derive(Clone)]
 pub(super) struct Shared(Arc<Mutex<Recorder>>);
 
 impl Shared {
     pub(super) fn new() -> Self {
         Self(Arc::new(Mutex::new(Recorder::new())))
+    }
+
+    /// For all workers, to be dealt out in turn.
+    pub(super) fn pool() -> [Self; RECORDERS] {
+        std::array::from_fn(|_| Self::new())
     }
 
     /// Lets `work` record.
