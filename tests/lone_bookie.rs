@@ -18,16 +18,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use magnetar_bookie::{Bookie, Config};
-use magnetar_common::Environment;
 use magnetar_common::metadata::EmbeddedStore;
 use magnetar_common::net::tls::TlsConfig;
+use magnetar_common::{Environment, runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Longer than any test or measurement. A sweep runs at every start; what keeps its finds is the grace.
 const NO_COLLECTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
-#[tokio::main]
-async fn main() -> Result<()> {
+fn main() -> Result<()> {
+    runtime::Settings { threads: None, coalescing: Duration::from_micros(500) }.build()?.block_on(serve())
+}
+
+async fn serve() -> Result<()> {
     magnetar_common::telemetry::init();
     let mut arguments = std::env::args_os().skip(1);
     let dir = PathBuf::from(arguments.next().context("usage: lone_bookie DIR [PORT [JOURNAL_BYTES]]")?);

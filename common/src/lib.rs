@@ -19,6 +19,7 @@ pub mod open_files;
 pub mod random;
 pub mod rate_limiter;
 mod reloaded;
+pub mod runtime;
 pub mod shutdown;
 pub mod storage;
 pub mod telemetry;

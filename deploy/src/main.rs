@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         Ok(command) => command,
         Err(refused) => return refused.report(),
     };
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let runtime = match command.runtime().build() {
         Ok(runtime) => runtime,
         Err(error) => return cli::fail(&anyhow::anyhow!("start of the async runtime: {error}")),
     };

@@ -96,7 +96,10 @@ fn messages_are_examined_counted_and_expired_by_their_places() -> Result<()> {
     }
     ensure!(http::get(&format!("{topic}/examinemessage?messagePosition=11"))?.status == 404);
     let ledgers = http::get(&format!("{topic}/internalStats?metadata=true"))?.json()?["ledgers"].take();
-    ensure!(ledgers[0]["metadata"].to_string().contains("ensembleSize=3"), "{ledgers}");
+    ensure!(ledgers[0]["metadata"].to_string().contains("ensembleSize=1"), "{ledgers}");
+    let three = json!({"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 3, "bookkeeperAckQuorum": 2});
+    let refused = http::post(&format!("{topic}/persistence"), Some(&three))?;
+    ensure!(refused.status == 412 && refused.body.contains("--bookies 3"), "{refused:?}");
 
     let last = http::get(&format!("{topic}/lastMessageId"))?.json()?;
     let at = |entry: u64| json!({"ledgerId": last["ledgerId"], "entryId": entry});

@@ -163,8 +163,17 @@ fn subscribe(address: &str, topic: &str) -> Result<()> {
 
 #[test]
 fn kills_lose_no_acknowledged_message_and_no_cursor_position() -> Result<()> {
+    kills(Standalone::start_replicated)
+}
+
+#[test]
+fn kills_lose_nothing_of_a_single_copy() -> Result<()> {
+    kills(Standalone::start)
+}
+
+fn kills(start: fn(&std::path::Path) -> Result<Standalone>) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut process = Standalone::start(dir.path())?;
+    let mut process = start(dir.path())?;
     let (mut published, mut confirmed) = (0, 0);
     let mut histories: Vec<History> = Vec::new();
     let rounds = rounds();

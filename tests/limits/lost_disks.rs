@@ -49,11 +49,26 @@ fn folder(dir: &Path, number: u64) -> std::path::PathBuf {
     dir.join(format!("bookie-{number}"))
 }
 
+#[test]
+fn a_new_standalone_keeps_one_copy_and_can_be_given_three() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let folders = || (0..4).filter(|number| folder(dir.path(), *number).exists()).count();
+    let mut server = Standalone::start(dir.path())?;
+    read(&server, 0)?;
+    publish(&server, 0..100)?;
+    server.kill()?;
+    assert_eq!(folders(), 1);
+    let server = Standalone::start_replicated(dir.path())?;
+    publish(&server, 100..200)?;
+    assert_eq!(folders(), 3);
+    read(&server, 200)
+}
+
 /// It did not start any more: the folder was to be brought back, or a cookie to be removed that nobody can reach.
 #[test]
 fn a_standalone_makes_the_deleted_folder_of_a_bookie_anew_from_the_others() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut server = Standalone::start(dir.path())?;
+    let mut server = Standalone::start_replicated(dir.path())?;
     read(&server, 0)?;
     for round in 0..3 {
         publish(&server, round * 100..(round + 1) * 100)?;
@@ -76,7 +91,7 @@ fn a_standalone_makes_the_deleted_folder_of_a_bookie_anew_from_the_others() -> R
 fn a_standalone_does_not_begin_anew_where_its_data_may_be_brought_back() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
-    let mut server = Standalone::start(&data)?;
+    let mut server = Standalone::start_replicated(&data)?;
     read(&server, 0)?;
     publish(&server, 0..50)?;
     server.terminate(SOON)?;

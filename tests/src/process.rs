@@ -72,6 +72,13 @@ impl Standalone {
         Ok(Self { role: Role::start(words)?, ports })
     }
 
+    /// The same after another start has given the directory three bookies.
+    pub fn start_replicated(data_dir: &Path) -> Result<Self> {
+        let words = ["standalone", "--bookies", "3", "--broker-port", "0", "--http-port", "0", "--data-dir"];
+        Role::start(words.into_iter().map(OsString::from).chain([data_dir.into()]))?.kill()?;
+        Self::start(data_dir)
+    }
+
     /// Starts again, on the same ports and data directory, after the process has ended.
     pub fn restart(&mut self) -> Result<()> {
         self.role.restart()

@@ -6,6 +6,7 @@ use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
+use magnetar_common::bookies::Bookies;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -205,6 +206,9 @@ async fn write(
     if *kind == Kind::DeadLetters {
         dead_letters::check_target(&service, &caller, &value).await?;
     }
+    if *kind == Kind::Persistence && !service.ownership.is_shared() {
+        check_ensemble(&service, &value).await?;
+    }
     if *kind == Kind::Clusters {
         match &level {
             Level::Namespace(_) => check_clusters(&service, &value).await?,
@@ -212,6 +216,18 @@ async fn write(
         }
     }
     level.set(&service, property, value).await
+}
+
+/// No bookie can join a running standalone: its topics would stop at their next ledger.
+async fn check_ensemble(service: &BrokerService, persistence: &Value) -> AdminResult<()> {
+    let bookies = Bookies::read(&service.metadata).await.map_err(StoreError::from)?;
+    let count = bookies.writable().chain(bookies.read_only()).count();
+    match persistence["bookkeeperEnsemble"].as_u64() {
+        Some(wanted) if wanted > count as u64 => Err(AdminError::precondition(format!(
+            "an ensemble of {wanted} needs as many bookies and this standalone has {count}; start it with --bookies {wanted}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 async fn remove(service: Service, level: Level, Last(path): Last<String>) -> AdminResult<NoContent> {

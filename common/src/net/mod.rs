@@ -1,4 +1,4 @@
-//! The network behind one trait: TCP, or sockets within the process. TLS and QUIC give the same kind of stream.
+//! The network behind one trait: TCP, or pipes within the process. TLS and QUIC give the same kind of stream.
 
 pub mod http;
 mod link;
@@ -12,6 +12,7 @@ pub use private::PrivateNetwork;
 
 use crate::clock::{Clock, SystemClock};
 use crate::open_files::{self, Peers, Refusals};
+use crate::runtime::Counted;
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use std::io;
@@ -175,7 +176,9 @@ impl Listener for TcpAccept {
                 match self.listener.accept().await {
                     Ok((tcp, _)) if !self.peers.admit(&tcp) => self.refused(),
                     Ok((tcp, peer)) => match stream(tcp, peer) {
-                        Ok(stream) => return Ok(stream),
+                        Ok(stream) => {
+                            return Ok(Stream { reader: Box::new(Counted(stream.reader)), ..stream });
+                        }
                         // It is gone again, as the probes of load balancers are.
                         Err(_) => continue,
                     },

@@ -1,14 +1,17 @@
-//! A network within one process: pairs of sockets without a name, which no other process can dial.
+//! A network within one process: pipes in memory, which take no system call and which no other process can dial.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 
 use futures::future::BoxFuture;
-use tokio::net::UnixStream;
+use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 
 use super::{BACKLOG, BindError, Listener, Network, Stream};
+
+/// What a pipe holds: enough for a busy writer's turn, and still in the processor's cache when it is read.
+const PIPE_BYTES: usize = 256 << 10;
 
 /// Numbers its ports itself, from 1 on. Hosts do not count.
 #[derive(Default)]
@@ -30,9 +33,10 @@ impl Network for PrivateNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let port = self.port(address).ok_or(io::ErrorKind::ConnectionRefused)?;
-            let (near, far) = UnixStream::pair()?;
-            port.send(stream(far)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-            Ok(stream(near))
+            // One for each direction, so that a dropped half closes that direction alone.
+            let (there, back) = (duplex(PIPE_BYTES), duplex(PIPE_BYTES));
+            port.send(stream(there.1, back.0)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            Ok(stream(back.1, there.0))
         })
     }
 
@@ -60,7 +64,6 @@ impl Listener for Port {
     }
 }
 
-fn stream(socket: UnixStream) -> Stream {
-    let (reader, writer) = socket.into_split();
+fn stream(reader: DuplexStream, writer: DuplexStream) -> Stream {
     Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "this process".into() }
 }

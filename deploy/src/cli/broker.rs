@@ -66,6 +66,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     memory: super::memory::Args,
     #[command(flatten)]
+    pub(super) runtime: super::runtime::Args,
+    #[command(flatten)]
     tls_ports: super::security::Ports,
     #[command(flatten)]
     security: super::security::Args,

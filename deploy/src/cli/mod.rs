@@ -10,6 +10,7 @@ mod client;
 mod memory;
 mod metadata;
 mod perf;
+mod runtime;
 mod security;
 mod standalone;
 mod token;
@@ -58,6 +59,18 @@ pub(crate) enum Command {
         /// Which shell
         shell: Shell,
     },
+}
+
+impl Command {
+    /// The threads that it runs on.
+    pub(crate) fn runtime(&self) -> magnetar_common::runtime::Settings {
+        match self {
+            Command::Standalone(args) => args.runtime.settings_beside_journal(),
+            Command::Broker(args) => args.runtime.settings(),
+            Command::Bookie(args) => args.runtime().settings(),
+            _ => Default::default(),
+        }
+    }
 }
 
 /// A command line that cannot be run (or only asked for help).
@@ -239,7 +252,7 @@ mod tests {
         let line = format!("magnetar standalone --config {} --broker-port 3", file.display());
         let environment = [("MAGNETAR_STANDALONE_BROKER_PORT", "2"), ("MAGNETAR_STANDALONE_HTTP_PORT", "2")];
         let args = standalone(&line, &environment);
-        assert_eq!((args.broker_port, args.http_port, args.bookies), (3, 2, 5));
+        assert_eq!((args.broker_port, args.http_port, args.bookies), (3, 2, Some(5)));
         assert_eq!(args.cluster, "standalone");
     }
 

@@ -25,9 +25,11 @@ pub(crate) struct Args {
     /// Port of the REST API and metrics; 0 takes any free one
     #[arg(long, default_value_t = 8080)]
     pub(super) http_port: u16,
-    /// Number of bookies; entries go to three of them (to all, if fewer)
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub(super) bookies: u32,
+    /// Number of bookies. 1 keeps one copy of a message, synced before its receipt. 3 keep three of each new one, at three times
+    /// the writes: they survive a damaged file, and a lost disk if each folder bookie-N has its own [default: 1 for a new
+    /// data directory, else as many as it has]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(super) bookies: Option<u32>,
     /// Metadata store: embedded
     #[arg(long, default_value = "embedded", value_name = "STORE")]
     pub(super) metadata: String,
@@ -39,6 +41,8 @@ pub(crate) struct Args {
     pub(super) cluster: String,
     #[command(flatten)]
     memory: super::memory::Args,
+    #[command(flatten)]
+    pub(super) runtime: super::runtime::Args,
     #[command(flatten)]
     tls_ports: super::security::Ports,
     #[command(flatten)]

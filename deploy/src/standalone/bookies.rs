@@ -24,6 +24,16 @@ const IN_FLIGHT_BYTES: usize = 64 << 20;
 /// Read cache of each bookie: less than a bookie of its own takes, because several share the process.
 const READ_CACHE_BYTES: usize = 16 << 20;
 
+/// Of a bookie's id, before its number.
+const ID_PREFIX: &str = "standalone-bookie-";
+
+/// How many bookies the directory has had. One whose folder is gone still has its cookie.
+pub(super) async fn known(data_dir: &DataDir, metadata: &SharedMetadata) -> anyhow::Result<u32> {
+    let cookies = metadata.children(layout::COOKIES).await?;
+    let numbers = cookies.iter().filter_map(|id| id.strip_prefix(ID_PREFIX)?.parse::<u32>().ok());
+    Ok(numbers.map(|number| number + 1).fold(data_dir.bookies(), u32::max))
+}
+
 /// Starts `count` bookies. When this returns they serve.
 pub(super) async fn start(
     count: u32,
@@ -43,13 +53,14 @@ pub(super) async fn start(
         let (metadata, env, client) = (metadata.clone(), env.clone(), client.clone());
         starting.spawn(async move {
             let emptied = |_: &BookieId| {
-                format!(
-                    "its folder {0} is empty: mount its disk or bring back its data; if they are lost, remove {0}, and the next \
-                     start makes them anew from the other bookies",
-                    folder.display()
-                )
-            };
-            let started = start::start(config, &metadata, &env, &client, emptied).await;
+let folder = folder.display();
+let otherwise = match count {
+1 => "begin anew with another --data-dir".to_owned(),
+_ => format!("remove {folder}, and the next start makes them anew from the other bookies"),
+};
+format!("its folder {folder} is empty: mount its disk or bring back its data; if they are lost, {otherwise}")
+};
+let started = start::start(config, &metadata, &env, &client, emptied).await;
             started.with_context(|| format!("bookie {number}"))
         });
     }
@@ -100,7 +111,7 @@ fn config(number: u32, data_dir: &DataDir) -> anyhow::Result<Config> {
 
 /// Cookies and ledgers name the id for ever, so it must not depend on the port of the day.
 fn id(number: u32) -> anyhow::Result<BookieId> {
-    BookieId::new(&format!("standalone-bookie-{number}")).context("bookie id")
+    BookieId::new(&format!("{ID_PREFIX}{number}")).context("bookie id")
 }
 
 /// The bookies that had data and whose folder is gone: by a user's hand, as a lost disk leaves an empty one. A start that was cut
@@ -130,7 +141,7 @@ async fn check_others(
         lost.iter().map(|number| data_dir.bookie(*number).display().to_string()).collect();
     anyhow::ensure!(
         at_stake.is_nothing(),
-        "missing: {}; the other bookies do not have everything that was there ({} ledgers): bring back what is gone, or begin anew \
+        "missing: {}; no other bookie has all that was there ({} ledgers): bring back what is gone, or begin anew \
          with another --data-dir",
         folders.join(", "),
         at_stake.ledgers.len() as u64 + at_stake.unreadable

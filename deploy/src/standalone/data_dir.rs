@@ -65,14 +65,15 @@ pub(crate) enum DataDirError {
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
+    bookies: u32,
     /// Holds the flock; the kernel frees it with the file, also when the process is killed.
     _lock: File,
 }
 
 impl DataDir {
-    /// Makes the directory when missing, locks it and checks its version; `bookies` is how many will be started.
+    /// Makes the directory when missing, locks it and checks its version; `bookies` is how many the user asks for.
     /// The VERSION file is durable before this returns, so no data can ever lie in a directory without it.
-    pub(crate) fn open(path: &Path, bookies: u32) -> Result<Self, DataDirError> {
+    pub(crate) fn open(path: &Path, bookies: Option<u32>) -> Result<Self, DataDirError> {
         make(path).map_err(|source| io_error(path, source))?;
         // Before the first file of ours.
         if let Some(stranger) = stranger(path).map_err(|source| io_error(path, source))? {
@@ -87,10 +88,15 @@ impl DataDir {
         check_version(path)?;
         fs::create_dir_all(path.join(METADATA_DIR)).map_err(|source| io_error(path, source))?;
         let found = bookies_in(path).map_err(|source| io_error(path, source))?;
-        if found > bookies {
+        if bookies.is_some_and(|bookies| found > bookies) {
             return Err(DataDirError::MoreBookies { path: path.to_owned(), found });
         }
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        Ok(Self { path: path.to_owned(), bookies: found, _lock: lock })
+    }
+
+    /// How many bookies it had when it was opened, by their folders.
+    pub(crate) fn bookies(&self) -> u32 {
+        self.bookies
     }
 
     /// Where the embedded metadata store lives.
@@ -211,24 +217,24 @@ mod tests {
     use super::*;
 
     fn refused(path: &Path) -> String {
-        DataDir::open(path, 3).unwrap_err().to_string()
+        DataDir::open(path, Some(3)).unwrap_err().to_string()
     }
 
     #[test]
     fn an_empty_directory_gets_the_version_and_can_be_opened_again() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("not/yet/there");
-        let opened = DataDir::open(&path, 3).unwrap();
+        let opened = DataDir::open(&path, Some(3)).unwrap();
         assert_eq!(fs::read_to_string(path.join("VERSION")).unwrap(), "1\n");
         fs::create_dir_all(opened.journal(2)).unwrap();
         drop(opened);
-        DataDir::open(&path, 3).unwrap();
+        DataDir::open(&path, Some(3)).unwrap();
     }
 
     #[test]
     fn a_directory_in_use_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let _held = DataDir::open(dir.path(), 3).unwrap();
+        let _held = DataDir::open(dir.path(), Some(3)).unwrap();
         assert!(refused(dir.path()).contains("in use by another process"));
     }
 
@@ -270,15 +276,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("lost+found")).unwrap();
         fs::write(dir.path().join(".bashrc"), "x").unwrap();
-        drop(DataDir::open(dir.path(), 3).unwrap());
+        drop(DataDir::open(dir.path(), Some(3)).unwrap());
         fs::write(dir.path().join("notes.txt"), "x").unwrap();
-        drop(DataDir::open(dir.path(), 3).unwrap());
+        drop(DataDir::open(dir.path(), Some(3)).unwrap());
     }
 
     #[test]
     fn fewer_bookies_than_have_data_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        drop(DataDir::open(dir.path(), 4).unwrap());
+        drop(DataDir::open(dir.path(), Some(4)).unwrap());
         fs::create_dir(dir.path().join("bookie-3")).unwrap();
         assert!(refused(dir.path()).contains("--bookies 4 or more"));
     }

@@ -1,4 +1,4 @@
-//! The whole system in one process: embedded metadata, bookies and a broker, meeting on sockets.
+//! The whole system in one process: embedded metadata, bookies and a broker, meeting on pipes in memory.
 //!
 //! Called by: `magnetar standalone`.
 //! Must never know: how any part works; it starts them in order, waits, and stops them in the opposite order.
@@ -41,7 +41,8 @@ pub(crate) struct Config {
     pub(crate) bind: IpAddr,
     pub(crate) broker_port: u16,
     pub(crate) http_port: u16,
-    pub(crate) bookies: u32,
+    /// `None`: as many as the directory has, and one for a new one.
+    pub(crate) bookies: Option<u32>,
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
@@ -68,18 +69,19 @@ impl Standalone {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let data_dir = DataDir::open(&config.data_dir, config.bookies)?;
         let env = Environment::system();
-        let mut of_bookies = env.clone();
-        if config.auth.is_some() {
-            // On loopback every user of this machine could read the ledgers.
-            of_bookies.network = Arc::new(PrivateNetwork::default());
-        }
+        // Loopback would cost system calls for each message, and every user of this machine could read the ledgers.
+        let of_bookies = Environment { network: Arc::new(PrivateNetwork::default()), ..env.clone() };
         let store = EmbeddedStore::open(&data_dir.metadata()).context("metadata store")?;
         let metadata: SharedMetadata = Arc::new(store.clone());
-        let bookies = bookies::start(config.bookies, &data_dir, &metadata, &of_bookies).await?;
+        let count = match config.bookies {
+            Some(count) => count,
+            None => bookies::known(&data_dir, &metadata).await?.max(1),
+        };
+        let bookies = bookies::start(count, &data_dir, &metadata, &of_bookies).await?;
 
         // Nobody else has this metadata, so the name that the first start gave it is right.
         let cluster = cluster_name(&metadata, &config.cluster).await.context("the cluster's name")?;
-        let write_quorum = config.bookies.min(WRITE_QUORUM);
+        let write_quorum = count.min(WRITE_QUORUM);
         let broker_config = BrokerConfig {
             cluster,
             bind: config.bind,

@@ -27,7 +27,7 @@ enum Running {
 impl Running {
     fn standalone() -> Result<Self> {
         let data = tempfile::tempdir()?;
-        Ok(Self::Standalone { process: Standalone::start(data.path())?, _data: data })
+        Ok(Self::Standalone { process: Standalone::start_replicated(data.path())?, _data: data })
     }
 
     fn cluster(brokers: usize) -> Result<Self> {

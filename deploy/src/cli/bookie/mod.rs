@@ -21,6 +21,12 @@ pub(crate) struct Args {
     serve: serve::Args,
 }
 
+impl Args {
+    pub(super) fn runtime(&self) -> &super::runtime::Args {
+        &self.serve.runtime
+    }
+}
+
 /// The tools, for a stopped bookie's directories and for a bookie's place in its cluster. Environment and config file give defaults to the serving role's flags only.
 #[derive(Debug, clap::Subcommand)]
 enum Tool {

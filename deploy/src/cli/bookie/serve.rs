@@ -75,6 +75,8 @@ pub(super) struct Args {
     #[command(flatten)]
     memory: memory::Args,
     #[command(flatten)]
+    pub(super) runtime: crate::cli::runtime::Args,
+    #[command(flatten)]
     security: security::Args,
 }
 

@@ -1,0 +1,49 @@
+//! The flags of a role's threads.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use magnetar_common::runtime::Settings;
+
+/// Longer pauses would save no more.
+const COALESCING_MAX: Duration = Duration::from_millis(5);
+
+/// See the module.
+#[derive(Debug, clap::Args)]
+#[group(id = "runtime-threads")]
+pub(super) struct Args {
+    /// Threads that serve connections [default: one for each core; a standalone leaves one core to its journal]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024), value_name = "NUMBER")]
+    threads: Option<u16>,
+    /// When thousands of small requests come each second, they gather for so long and are served together, which saves CPU
+    /// and syncs; 0us serves each at once (us, ms)
+    #[arg(long, default_value = "500us", value_parser = pause, value_name = "TIME")]
+    coalescing: Duration,
+}
+
+fn pause(text: &str) -> Result<Duration, String> {
+    let time = match text.strip_suffix("us") {
+        Some(micros) => micros.parse().ok().map(Duration::from_micros),
+        None => super::units::duration(text).ok(),
+    };
+    time.filter(|time| *time <= COALESCING_MAX)
+        .ok_or_else(|| "use a time from 0us to 5ms, as in 500us".into())
+}
+
+impl Args {
+    pub(super) fn settings(&self) -> Settings {
+        let threads = self.threads.and_then(|threads| NonZeroUsize::new(threads.into()));
+        Settings { threads, coalescing: self.coalescing }
+    }
+
+    /// Workers wake each other for nearly every message, which pays only if they have cores of their own.
+    pub(super) fn settings_beside_journal(&self) -> Settings {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let mut settings = self.settings();
+        // Tokio's own variable wins over the default.
+        if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+            settings.threads = settings.threads.or(NonZeroUsize::new(cores - 1));
+        }
+        settings
+    }
+}
