@@ -1,6 +1,6 @@
 //! Lists of a namespace's topics, within bounds: a request of a few bytes can ask for megabytes.
 //!
-//! The lists of one tenant are made in turns, beside the threads that serve messages, and a long one is followed by a rest. Requests
+//! The lists of one tenant are made in turns, at a lower priority than messages, and a long one is followed by a rest. Requests
 //! that waited together share one reading of the records. No tenant waits for another.
 
 use std::collections::HashMap;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::memory;
+use magnetar_common::runtime::in_background;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::BrokerService;
@@ -85,18 +86,20 @@ impl BrokerService {
         // The turn and its rest go on when the caller leaves, or leaving would be a way around them.
         tokio::spawn(async move {
             let (before, counting) = (last.take(), Arc::clone(&tenant));
-            let making = tokio::task::spawn_blocking(move || {
-                let (reading, weight) =
-                    match before.filter(|last| last.number >= fresh_from && last.namespace == namespace) {
-                        Some(reading) => (reading, 1),
-                        None => (counting.read(&store, namespace)?, READING),
-                    };
-                Ok::<_, StoreError>((encode(&reading.topics), reading, weight))
+            let reading = tokio::task::spawn_blocking(move || {
+                match before.filter(|last| last.number >= fresh_from && last.namespace == namespace) {
+                    Some(reading) => Ok((reading, 1)),
+                    None => counting.read(&store, namespace).map(|reading| (reading, READING)),
+                }
             });
-            let (bytes, reading, weight) = match making.await {
-                Ok(Ok(made)) => made,
+            let (reading, weight) = match reading.await {
+                Ok(Ok(read)) => read,
                 Ok(Err(error)) => return drop(answer.send(Err(error.into()))),
                 Err(_) => return,
+            };
+            let Some((bytes, reading)) = in_background(move || (encode(&reading.topics), reading)).await
+            else {
+                return;
             };
             let count = u32::try_from(reading.topics.len()).unwrap_or(u32::MAX);
             *last = Some(reading);

@@ -8,9 +8,23 @@ use tokio::io::AsyncWriteExt;
 
 use super::WriteHalf;
 
+/// Linux takes no more in one call (`UIO_MAXIOV`).
+const SLICES_MAX: usize = 1024;
+/// A longer slice is written in pieces, so that other tasks can have their turns: the kernel would copy megabytes in one call to a
+/// peer that keeps up.
+const PIECE_BYTES: usize = 256 << 10;
+
 /// Writes as much as the socket takes at once, and shortens `slices` by it. They must hold a byte at least. Cancel-safe.
 pub async fn write_some(writer: &mut WriteHalf, slices: &mut &mut [IoSlice<'_>]) -> io::Result<usize> {
-    let written = writer.write_vectored(slices).await?;
+    let long = slices.iter().take(SLICES_MAX).position(|slice| slice.len() > PIECE_BYTES);
+    let written = match long {
+        None => writer.write_vectored(slices).await?,
+        Some(at) => {
+            writer
+                .write_vectored(&[&slices[..at], &[IoSlice::new(&slices[at][..PIECE_BYTES])]].concat())
+                .await?
+        }
+    };
     if written == 0 {
         return Err(io::ErrorKind::WriteZero.into());
     }
@@ -21,7 +35,9 @@ pub async fn write_some(writer: &mut WriteHalf, slices: &mut &mut [IoSlice<'_>])
 /// Writes all slices, and what TLS may hold back of them.
 pub async fn write_all(writer: &mut WriteHalf, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
     while !slices.is_empty() {
-        write_some(writer, &mut slices).await?;
+        if write_some(writer, &mut slices).await? >= PIECE_BYTES && !slices.is_empty() {
+            tokio::task::yield_now().await;
+        }
     }
     writer.flush().await
 }
@@ -43,5 +59,20 @@ mod tests {
         far.read_to_string(&mut received).await.expect("all of it");
         writing.await.expect("no panic");
         assert_eq!(received, "abcdefghi");
+    }
+
+    #[tokio::test]
+    async fn a_long_slice_goes_in_pieces_and_arrives_whole() {
+        let (near, mut far) = tokio::io::duplex(4 * PIECE_BYTES);
+        let (mut writer, long): (WriteHalf, Vec<u8>) =
+            (Box::new(near), (0..=250).cycle().take(2 * PIECE_BYTES + 1).collect());
+        let parts = [b"head", &long[..], b"tail"];
+        let mut left = &mut parts.map(IoSlice::new)[..];
+        assert_eq!(write_some(&mut writer, &mut left).await.unwrap(), 4 + PIECE_BYTES);
+        write_all(&mut writer, left).await.unwrap();
+        drop(writer);
+        let mut arrived = Vec::new();
+        far.read_to_end(&mut arrived).await.unwrap();
+        assert!(arrived == parts.concat());
     }
 }
