@@ -87,7 +87,7 @@ impl Client {
         let bookies = self.directory().now();
         let writable = bookies.writable().map(|(bookie, _)| bookie.clone());
         let (fit, unfit): (Vec<_>, Vec<_>) =
-            writable.partition(|bookie| fit.is_none_or(|fit| fit.contains(bookie)));
+            writable.partition(|bookie| fit.is_none_or(|fit| fit.binary_search(bookie).is_ok()));
         let found = fit.len();
         match placement::ensemble(self, &Needs::of_options(options), size, &unfit) {
             Err(PlacementError::TooFewBookies { .. }) if found < size => {

@@ -51,7 +51,7 @@ pub(crate) struct ReusedIds {
 }
 
 impl ReusedIds {
-    /// The bookies that may hold this new ledger; `None` if they have not been asked.
+    /// The bookies that may hold this new ledger, sorted; `None` if they have not been asked.
     pub(crate) fn fit(&self, ledger: LedgerId) -> Option<Arc<[BookieId]>> {
         self.remembered().get(&ledger).cloned()
     }

@@ -57,6 +57,11 @@ impl MemoryStore {
         Self::default()
     }
 
+    /// How many watches a change of the key is sent to.
+    pub fn watches_of(&self, key: &str) -> usize {
+        self.inner.watchers.of(key)
+    }
+
     /// Ends a lease as if its holder had been silent for too long.
     pub fn expire(&self, lease: LeaseId) {
         self.inner.end_lease(lease);

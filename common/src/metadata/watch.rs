@@ -2,6 +2,7 @@
 
 use super::ops::Version;
 use std::sync::{Mutex, PoisonError};
+
 use tokio::sync::mpsc;
 
 /// Events that may wait for a slow watcher; beyond it the watcher is told to list again, so memory stays bounded.
@@ -62,6 +63,11 @@ impl Watchers {
         all.retain(|watcher| !watcher.events.is_closed());
         all.push(watcher);
         watch
+    }
+
+    pub(super) fn of(&self, key: &str) -> usize {
+        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter().filter(|watcher| key.starts_with(&watcher.prefix) && !watcher.events.is_closed()).count()
     }
 
     /// Ends every watch.

@@ -8,6 +8,7 @@ use super::holdings::Holdings;
 use super::metrics::Metrics;
 use super::plan::{Standing, plan};
 use super::queue::Queue;
+use super::share::Share;
 use super::walk::Walk;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
@@ -66,7 +67,8 @@ impl Integrity {
     /// Returns the number of ledgers that could not be checked.
     async fn check(&self) -> Result<u64, MetadataError> {
         let clock = &self.client.env().clock;
-        let mut walk = Walk::new(self.client.metadata_store().clone(), clock.clone());
+        let share = Share::of(&self.me, &self.client.directory().now());
+        let mut walk = Walk::new(self.client.metadata_store().clone(), clock.clone()).within(share);
         let (mut unreadable, mut checked, mut lacking, mut untold) = (0, 0_u64, 0_u64, 0_u64);
         while let Some(page) = walk.next(&mut unreadable).await? {
             let mut doubtful = Vec::new();

@@ -23,6 +23,7 @@ pub mod readmission;
 pub mod rejoin;
 mod repair;
 mod session;
+mod share;
 mod status;
 mod walk;
 mod worker;

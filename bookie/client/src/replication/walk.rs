@@ -1,6 +1,7 @@
 //! Reads the records of all ledgers, page by page and at a limited rate: there are too many for memory, and
 //! the metadata store has other work.
 
+use super::share::Share;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
@@ -21,11 +22,17 @@ pub(crate) struct Walk {
     digit: u8,
     after: Option<String>,
     pages: u64,
+    pause: Duration,
 }
 
 impl Walk {
     pub(crate) fn new(store: SharedMetadata, clock: SharedClock) -> Self {
-        Self { store, clock, digit: 0, after: None, pages: 0 }
+        Self { store, clock, digit: 0, after: None, pages: 0, pause: PAUSE }
+    }
+
+    /// For a walk that every bookie takes.
+    pub(super) fn within(self, share: Share) -> Self {
+        Self { pause: PAUSE.max(share.time_for(PAGE)), ..self }
     }
 
     /// The next ledgers, never none; `None` at the end. A ledger whose record cannot be understood is left out, with a
@@ -36,7 +43,7 @@ impl Walk {
     ) -> Result<Option<Vec<(LedgerId, LedgerMetadata)>>, MetadataError> {
         while self.digit < 10 {
             if self.pages > 0 && self.after.is_some() {
-                self.clock.sleep(PAUSE).await;
+                self.clock.sleep(self.pause).await;
             }
             let prefix = format!("{ROOT}/{}", self.digit);
             let page = self.store.scan(&prefix, self.after.as_deref(), PAGE).await?;

@@ -1,0 +1,108 @@
+//! A metadata store that takes time as etcd does, and counts what etcd would be asked and would send.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magnetar_common::clock::SharedClock;
+use magnetar_common::metadata::{Lease, MemoryStore, MetadataStore, Op, Result, Value, Version, Watch};
+
+const READ: Duration = Duration::from_millis(1);
+const WRITE: Duration = Duration::from_millis(2);
+/// Revisions and framing of a key in an answer or an event.
+const KEY_OVERHEAD: usize = 30;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) reads: usize,
+    pub(crate) writes: usize,
+    /// Answers, and events to every watch.
+    pub(crate) bytes_out: usize,
+}
+
+pub(crate) struct Metered {
+    inner: MemoryStore,
+    clock: SharedClock,
+    traffic: Mutex<Traffic>,
+}
+
+impl Metered {
+    pub(crate) fn over(inner: MemoryStore, clock: SharedClock) -> Arc<Self> {
+        Arc::new(Metered { inner, clock, traffic: Mutex::default() })
+    }
+
+    /// Since the last call.
+    pub(crate) fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.traffic.lock().unwrap())
+    }
+
+    async fn read<T>(&self, answer: BoxFuture<'_, Result<T>>, bytes: impl Fn(&T) -> usize) -> Result<T> {
+        self.clock.sleep(READ).await;
+        let answer = answer.await?;
+        let mut traffic = self.traffic.lock().unwrap();
+        traffic.reads += 1;
+        traffic.bytes_out += bytes(&answer);
+        Ok(answer)
+    }
+
+    fn event_bytes(&self, op: &Op) -> usize {
+        match op {
+            Op::Put { key, value, .. } => size(key, value) * self.inner.watches_of(key),
+            Op::Delete { key, .. } => size(key, &[]) * self.inner.watches_of(key),
+            Op::Check { .. } => 0,
+        }
+    }
+}
+
+fn size(key: &str, value: &[u8]) -> usize {
+    key.len() + value.len() + KEY_OVERHEAD
+}
+
+impl MetadataStore for Metered {
+    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Value>>> {
+        Box::pin(
+            self.read(self.inner.get(key), |value| value.as_ref().map_or(0, |value| size(key, &value.bytes))),
+        )
+    }
+
+    fn children<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(self.read(self.inner.children(key), |names| {
+            names.iter().map(|name| size(key, name.as_bytes())).sum()
+        }))
+    }
+
+    fn scan<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<(String, Value)>>> {
+        Box::pin(self.read(self.inner.scan(prefix, after, limit), |page| {
+            page.iter().map(|(key, value)| size(key, &value.bytes)).sum()
+        }))
+    }
+
+    fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
+        Box::pin(async move {
+            self.clock.sleep(WRITE).await;
+            // One that is refused goes through etcd's log as well.
+            self.traffic.lock().unwrap().writes += 1;
+            let events: usize = ops.iter().map(|op| self.event_bytes(op)).sum();
+            let versions = self.inner.transact(ops).await?;
+            self.traffic.lock().unwrap().bytes_out += events;
+            Ok(versions)
+        })
+    }
+
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {
+        self.inner.next_sequence(parent)
+    }
+
+    fn watch(&self, prefix: &str) -> Watch {
+        self.inner.watch(prefix)
+    }
+
+    fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {
+        self.inner.grant_lease(ttl)
+    }
+}

@@ -1,0 +1,193 @@
+//! What many bookies ask of the metadata store: their real auditors, workers, integrity checks and placement, in simulated time.
+//!
+//! Ledgers are empty, and one real bookie answers under every name. `MAGNETAR_SCALE_BOOKIES` sets how many there are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_bookie::{Bookie, Config};
+use magnetar_common::bookies::{self, ServiceInfo};
+use magnetar_common::clock::{Clock, ManualClock, SystemClock};
+use magnetar_common::metadata::{Expect, Lease, MemoryStore, SharedMetadata};
+use magnetar_common::net::PrivateNetwork;
+use magnetar_common::{Environment, layout};
+use magnetar_ledger::placement::{Candidate, Location, PlacementPolicy, RackRule, Slot, Trust, place};
+use magnetar_ledger::replication::{AutoRecovery, Settings};
+use magnetar_ledger::{Client, ClientConfig};
+use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto::bookkeeper::entry::DigestType;
+use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto::bookkeeper::paths::ledger_path;
+use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_test_bookies::Bookies;
+use tokio::sync::Notify;
+
+use crate::metered::Metered;
+use crate::replication::{impatient, undamaged};
+
+const RACKS: usize = 30;
+const LEDGERS: u64 = 10_000;
+const TICK: Duration = Duration::from_millis(1);
+
+fn count() -> usize {
+    std::env::var("MAGNETAR_SCALE_BOOKIES").map_or(60, |count| count.parse().expect("a number"))
+}
+
+fn rack(number: usize) -> String {
+    format!("/rack-{}", number % RACKS)
+}
+
+struct World {
+    /// Without delay, and not counted.
+    store: SharedMetadata,
+    metered: Arc<Metered>,
+    env: Environment,
+    _lease: Lease,
+}
+
+/// Time passes whenever no task can run.
+fn simulate(scene: impl AsyncFnOnce(World)) {
+    let idle = Arc::new(Notify::new());
+    let (mut builder, parked) = (tokio::runtime::Builder::new_current_thread(), idle.clone());
+    builder.enable_all().on_thread_park(move || parked.notify_one()).build().unwrap().block_on(async {
+        let (dir, clock, memory) = (tempfile::tempdir().unwrap(), ManualClock::new(), MemoryStore::new());
+        let env = Environment { network: Arc::new(PrivateNetwork::default()), ..Environment::system() };
+        let config = Config::new(dir.path().join("journal"), vec![dir.path().join("ledgers")]);
+        let bookie = Bookie::start(config, Arc::new(MemoryStore::new()), env.clone()).await.unwrap();
+        let store: SharedMetadata = Arc::new(memory.clone());
+        let _lease = store.grant_lease(Duration::MAX).await.unwrap();
+        for number in 0..count() {
+            let info = ServiceInfo {
+                host: "localhost".into(),
+                port: bookie.local_addr().port(),
+                tls: false,
+                rack: Some(rack(number)),
+            };
+            bookies::register(&store, &Bookies::id(number), &info, _lease.id()).await.unwrap();
+        }
+        let env = Environment { clock: clock.clone(), ..env };
+        let world = World { store, metered: Metered::over(memory, clock.clone()), env, _lease };
+        tokio::spawn(async move {
+            loop {
+                idle.notified().await;
+                clock.advance(TICK);
+            }
+        });
+        scene(world).await;
+    });
+}
+
+impl World {
+    async fn put_ledger(&self, id: u64, ensemble: Vec<BookieId>) {
+        let record = LedgerMetadata {
+            ensemble_size: 3,
+            write_quorum: 3,
+            ack_quorum: 2,
+            state: LedgerState::Closed { last_entry: None, length: 0 },
+            segments: BTreeMap::from([(EntryId::ZERO, ensemble)]),
+            digest: DigestType::Crc32c,
+            password: Default::default(),
+            ctime_ms: None,
+            // As long as what a broker notes.
+            custom: BTreeMap::from([("topic".into(), vec![b'x'; 150].into())]),
+            c_token: None,
+        };
+        self.store.put(&ledger_path(LedgerId(id)), record.encode(), Expect::Missing).await.unwrap();
+    }
+
+    async fn names_any(&self, id: u64, bookies: &BTreeSet<BookieId>) -> bool {
+        let value = self.store.get(&ledger_path(LedgerId(id))).await.unwrap().unwrap();
+        LedgerMetadata::decode(&value.bytes).unwrap().last_segment().1.iter().any(|id| bookies.contains(id))
+    }
+
+    /// They share one client, or the directories of thousands would not fit into memory.
+    async fn start(&self, numbers: impl Iterator<Item = usize>, settings: Settings) -> Vec<AutoRecovery> {
+        let placement = PlacementPolicy { weigh_free_space: false, ..PlacementPolicy::default() };
+        let config = ClientConfig { placement, ..ClientConfig::default() };
+        let client = Client::new(self.metered.clone(), self.env.clone(), config).await.unwrap();
+        let start =
+            |number| AutoRecovery::start(client.clone(), Bookies::id(number), settings.clone(), undamaged());
+        futures::future::try_join_all(numbers.map(start)).await.unwrap()
+    }
+
+    /// Places the ledgers, and answers those with a copy on one of these bookies.
+    async fn fill(&self, watched: &BTreeSet<BookieId>) -> Vec<u64> {
+        let candidate = |number| Candidate {
+            id: Bookies::id(number),
+            location: Location::parse(&rack(number)),
+            tier: 0,
+            trusted: true,
+            weight: None,
+        };
+        let (candidates, real): (Vec<_>, _) = ((0..count()).map(candidate).collect(), SystemClock::default());
+        let mut concerned = Vec::new();
+        for id in 0..LEDGERS {
+            let rule = RackRule { min_racks_per_write_quorum: 2, enforce: true };
+            let placed = place(&[const { Slot::Wanted }; 3], 3, &candidates, rule, Trust::First, id).unwrap();
+            concerned.extend(placed.iter().any(|(_, bookie)| watched.contains(bookie)).then_some(id));
+            self.put_ledger(id, placed.into_iter().map(|(_, bookie)| bookie).collect()).await;
+        }
+        println!("{} bookies: a ledger is placed in {:.2?}", count(), real.now() / LEDGERS as u32);
+        concerned
+    }
+
+    /// Loses the first rack while these bookies run a worker. Answers the writes for each ledger that was mended.
+    async fn lose_a_rack(&self, workers: impl Iterator<Item = usize>) -> usize {
+        let lost: BTreeSet<_> = (0..count()).step_by(RACKS).map(Bookies::id).collect();
+        let (concerned, clock) = (self.fill(&lost).await, &self.env.clock);
+        let running = self.start(workers, impatient()).await;
+        // As each bookie's garbage collection does.
+        let _watches: Vec<_> = running.iter().map(|_| self.store.watch("/ledgers/")).collect();
+        clock.sleep(Duration::from_secs(5)).await;
+        let (begun, _) = (clock.now(), self.metered.take_traffic());
+        for bookie in &lost {
+            self.store.delete(&layout::bookie(bookie), Expect::Any).await.unwrap();
+        }
+        for id in &concerned {
+            while self.names_any(*id, &lost).await {
+                assert!(clock.now() < Duration::from_secs(3600), "ledger {id} is never mended");
+                clock.sleep(100 * TICK).await;
+            }
+        }
+        let (traffic, ledgers) = (self.metered.take_traffic(), concerned.len());
+        let [writes, reads, bytes] =
+            [traffic.writes, traffic.reads, traffic.bytes_out].map(|all| all / ledgers);
+        let (workers, took) = (running.len(), clock.now() - begun);
+        println!(
+            "{workers} workers mend {ledgers} ledgers in {took:.0?}; each: {writes} writes, {reads} reads, {bytes} bytes out"
+        );
+        writes
+    }
+}
+
+#[test]
+fn workers_share_the_ledgers_of_a_lost_rack_instead_of_contending_for_each() {
+    simulate(async |world| {
+        let writes = world.lose_a_rack((0..count()).filter(|number| number % RACKS != 0)).await;
+        // Mark, lock, record, unmark and unlock; and every bookie stands for auditor twice a minute.
+        assert!(writes <= 7 + count() / 100, "{writes} writes a ledger");
+    });
+}
+
+#[test]
+fn one_worker_mends_the_shares_of_bookies_that_run_none() {
+    simulate(async |world| assert_eq!(world.lose_a_rack(1..2).await, 5));
+}
+
+#[test]
+fn the_integrity_checks_of_all_bookies_together_keep_to_one_rate() {
+    simulate(async |world| {
+        // In a large cluster nearly every record is about other bookies.
+        for id in 0..LEDGERS {
+            world.put_ledger(id, (0..3).map(Bookies::id).collect()).await;
+        }
+        let settings = Settings { integrity_interval: TICK, ..Settings::default() };
+        let _running = world.start(3..count(), settings).await;
+        let span = 20 * TICK * count() as u32;
+        world.env.clock.sleep(span).await;
+        let rate = world.metered.take_traffic().bytes_out as f64 / 1e6 / span.as_secs_f64();
+        println!("{} bookies that check at once read {rate:.0} MB/s", count());
+        assert!((10.0..45.0).contains(&rate));
+    });
+}
