@@ -170,3 +170,34 @@ fn half_a_configuration_is_refused_and_none_is_warned_of() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_stranger_that_stops_within_its_first_frame_holds_at_most_64_kib() -> Result<()> {
+    use magnetar_common::net::{Network, TcpNetwork};
+    use tokio::io::AsyncWriteExt;
+    const STRANGERS: u32 = 300;
+    let broker = Secured::start()?;
+    let tls = TlsClient::load(broker.secrets.tls(None))?;
+    let frame = [&(24_u32 << 10).to_be_bytes()[..], &[0; (24 << 10) - 1]].concat();
+    let (mut strangers, mut resident) = (Vec::new(), Vec::new());
+    // The first one brings in the code.
+    for count in [1, STRANGERS] {
+        for _ in 0..count {
+            let mut stream = tls
+                .connect(
+                    TcpNetwork.connect(broker.address("broker-tls")).await?,
+                    broker.address("broker-tls"),
+                )
+                .await?;
+            stream.writer.write_all(&frame).await?;
+            stream.writer.flush().await?;
+            strangers.push(stream);
+        }
+        broker.connect("produce")?;
+        resident.push(magnetar_tests::usage::peak_rss_mb(broker.process.pid())?);
+    }
+    let kib = (resident[1] - resident[0]) * 1e6 / 1024.0 / f64::from(STRANGERS);
+    println!("a stranger over TLS holds {kib:.0} KiB");
+    assert!(kib <= 64.0);
+    Ok(())
+}
