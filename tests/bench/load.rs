@@ -79,7 +79,7 @@ pub(crate) struct Perf(Child);
 
 impl Perf {
     /// Starts it, and waits until it works (a consumer: until it is subscribed).
-    fn start(binary: &Path, server: &Server, arguments: &[&str]) -> Result<Self> {
+    pub(crate) fn start(binary: &Path, server: &Server, arguments: &[&str]) -> Result<Self> {
         Self::spawn(
             Command::new(binary).arg("perf").args(arguments).args(["--service-url", server.service_url()]),
         )

@@ -4,6 +4,7 @@
 //! Run as `cargo run --release -p magnetar-tests --bin bench`; `-- --seconds N` sets how long each load lasts, `-- bookie`
 //! measures a bookie, `-- peer` one beside Apache BookKeeper's, `-- cluster` many topics over two brokers, `-- fanout` what
 //! consumers cost, `-- ledger` the ledger client, `-- security` TLS, QUIC and noisy neighbours,
+//! `-- pulsar` a standalone beside Apache Pulsar's, `-- topics` one with 100,000 topics,
 //! `-- sim` runs seeds of the simulation, `-- soak` watches a cluster for an hour. It must never link the servers it
 //! measures: they are processes. (The simulation is not measured, and links what it runs.)
 
@@ -13,10 +14,12 @@ mod fanout;
 mod ledger;
 mod load;
 mod peer;
+mod pulsar;
 mod security;
 mod server;
 mod sim;
 mod soak;
+mod topics;
 
 use std::time::Duration;
 
@@ -42,6 +45,8 @@ fn main() -> Result<()> {
         Some((command, rest)) if command == "fanout" => fanout::run(rest),
         Some((command, rest)) if command == "ledger" => ledger::run(rest),
         Some((command, rest)) if command == "peer" => peer::run(rest),
+        Some((command, rest)) if command == "pulsar" => pulsar::run(rest),
+        Some((command, rest)) if command == "topics" => topics::run(rest),
         Some((command, rest)) if command == "security" => security::run(rest),
         Some((command, rest)) if command == "sim" => sim::run(rest),
         Some((command, rest)) if command == "soak" => soak::run(rest),
@@ -119,7 +124,7 @@ fn seconds_wanted(arguments: &[String]) -> Result<u64> {
         [] => Ok(LOAD_SECONDS),
         ["--seconds", number] => number.parse().context("--seconds takes a whole number"),
         _ => anyhow::bail!(
-            "usage: bench [--seconds N] | bench bookie | bench cluster | bench fanout | bench ledger | bench peer | bench security | bench sim | bench soak (each with --help)"
+            "usage: bench [--seconds N] | bench bookie | bench cluster | bench fanout | bench ledger | bench peer | bench pulsar | bench security | bench sim | bench soak | bench topics (each with --help)"
         ),
     }
 }

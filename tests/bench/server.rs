@@ -35,7 +35,7 @@ pub(crate) fn packaged(package: &str, binary: &str, instead: &str) -> Result<Pat
     Ok(target.join("dist").join(binary))
 }
 
-/// A running `magnetar standalone` on free ports.
+/// A running `magnetar standalone` with three bookies, on free ports.
 pub(crate) struct Server {
     child: Child,
     service_url: String,
@@ -49,7 +49,7 @@ impl Server {
         let log = File::create(data_dir.with_extension("log"))?;
         let started = Instant::now();
         let mut child = Command::new(binary)
-            .args(["standalone", "--broker-port", "0", "--http-port", "0", "--data-dir"])
+            .args(["standalone", "--bookies", "3", "--broker-port", "0", "--http-port", "0", "--data-dir"])
             .arg(data_dir)
             .stdout(Stdio::piped())
             .stderr(log)

@@ -6,7 +6,7 @@
 mod adds;
 mod cold;
 mod overload;
-mod probe;
+pub(crate) mod probe;
 mod process;
 mod reader;
 mod report;

@@ -19,7 +19,7 @@ const SYNCS: u64 = 3000;
 pub(super) const SYNC_BLOCK: usize = 4096;
 const SYNC_FILE_BYTES: usize = 8 << 20;
 
-pub(super) struct Probe {
+pub(crate) struct Probe {
     directory: PathBuf,
     fio: bool,
     /// Bytes of the files that bandwidth is measured with.
@@ -57,7 +57,7 @@ impl Syncs {
 
 impl Probe {
     /// Measures below `directory`.
-    pub(super) fn new(directory: &Path, bytes: u64, seconds: u64) -> Result<Self> {
+    pub(crate) fn new(directory: &Path, bytes: u64, seconds: u64) -> Result<Self> {
         fs::create_dir_all(directory)?;
         let fio = Command::new("fio").arg("--version").output().is_ok_and(|output| output.status.success());
         Ok(Self { directory: directory.to_owned(), fio, bytes, seconds })
@@ -73,7 +73,7 @@ impl Probe {
     }
 
     /// Microseconds that fdatasync takes after overwriting 4 KiB of a file that is on disk already.
-    pub(super) fn sync_us(&self) -> Result<Histogram<u64>> {
+    pub(crate) fn sync_us(&self) -> Result<Histogram<u64>> {
         let mut syncs = Syncs::begin(&self.file(), SYNC_BLOCK)?;
         let mut took = Histogram::new_with_bounds(1, 60_000_000, 3)?;
         for _ in 0..SYNCS {

@@ -1,0 +1,105 @@
+//! Apache Pulsar's jars, and the command lines of its server and its tools.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/pulsar");
+/// As it is shipped.
+const SERVER_MEMORY: [&str; 5] =
+    ["-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseZGC", "-XX:+AlwaysPreTouch"];
+
+pub(super) struct Apache {
+    java: PathBuf,
+    jars: PathBuf,
+}
+
+impl Apache {
+    /// With Maven, below cargo's target directory, unless they are there.
+    pub(super) fn fetch(version: &str) -> Result<Self> {
+        let here = std::env::current_exe()?;
+        let out = here
+            .ancestors()
+            .nth(2)
+            .context("the bench lies in target/<profile>")?
+            .join(format!("pulsar-{version}"));
+        let pom = fs::read(format!("{HERE}/pom.xml"))?;
+        if fs::read(out.join("fetched")).ok().as_ref() != Some(&pom) {
+            let _ = fs::remove_dir_all(&out);
+            let mut maven = Command::new("mvn");
+            maven.args([
+                "-B",
+                "-q",
+                "-DincludeScope=runtime",
+                "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies",
+            ]);
+            maven
+                .arg(format!("-Dpulsar={version}"))
+                .arg(format!("-Dout={}", out.display()))
+                .current_dir(HERE);
+            ensure!(
+                maven.stdout(std::io::stderr()).status().context("run Maven (mvn)")?.success(),
+                "Maven cannot fetch Pulsar {version}"
+            );
+            fs::write(out.join("fetched"), pom)?;
+        }
+        let java = if version.starts_with("4.") { "java".into() } else { jdk_25()?.join("bin/java") };
+        Ok(Self { java, jars: out.join("dependency/*") })
+    }
+
+    pub(super) fn java_version(&self) -> Result<String> {
+        let told = String::from_utf8(Command::new(&self.java).arg("--version").output()?.stdout)?;
+        Ok(told.lines().next().unwrap_or_default().to_owned())
+    }
+
+    fn machine(&self, dir: &Path) -> Command {
+        let mut command = Command::new(&self.java);
+        command.arg(format!("@{HERE}/jvm.options")).arg("-cp").arg(&self.jars).current_dir(dir);
+        command
+    }
+
+    /// `dir` has the certificates.
+    pub(super) fn standalone(
+        &self,
+        dir: &Path,
+        bookies: u32,
+        [broker, http, tls]: [u16; 3],
+    ) -> Result<Command> {
+        let (common, acks) = (include_str!("standalone.conf"), bookies / 2 + 1);
+        let settings = format!(
+            "{common}brokerServicePort={broker}\nwebServicePort={http}\nbrokerServicePortTls={tls}\n\
+             managedLedgerDefaultEnsembleSize={bookies}\nmanagedLedgerDefaultWriteQuorum={bookies}\n\
+             managedLedgerDefaultAckQuorum={acks}\n"
+        );
+        fs::write(dir.join("standalone.conf"), settings)?;
+        let mut command = self.machine(dir);
+        command.args(SERVER_MEMORY).arg("org.apache.pulsar.PulsarStandaloneStarter");
+        let line = format!(
+            "--config standalone.conf --num-bookies {bookies} -nfw -nss --metadata-dir data/meta --bookkeeper-dir data/bookies"
+        );
+        command.args(line.split(' '));
+        Ok(command)
+    }
+
+    /// `pulsar-perf`. Its optimising compiler would take a core for the whole of a turn.
+    pub(super) fn perf(&self, dir: &Path) -> Result<Command> {
+        fs::write(dir.join("client.conf"), "tlsTrustCertsFilePath=ca.pem\n")?;
+        let mut command = self.machine(dir);
+        command.args([
+            "-XX:TieredStopAtLevel=1",
+            "org.apache.pulsar.testclient.PulsarPerfTestTool",
+            "client.conf",
+        ]);
+        Ok(command)
+    }
+}
+
+fn jdk_25() -> Result<PathBuf> {
+    let mut installed = fs::read_dir("/usr/lib/jvm").into_iter().flatten().flatten().map(|jdk| jdk.path());
+    let named = std::env::var_os("MAGNETAR_JDK25").map(PathBuf::from);
+    named
+        .or_else(|| installed.find(|jdk| jdk.to_string_lossy().contains("25")))
+        .context("Pulsar 5 needs a JDK 25: name one in MAGNETAR_JDK25")
+}

@@ -1,0 +1,166 @@
+//! `bench pulsar`: a standalone beside Apache Pulsar's, in turns A-B-B-A, every message synced.
+
+mod apache;
+mod contender;
+mod pulsar_perf;
+mod rows;
+mod turn;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use magnetar_tests::usage;
+
+use self::apache::Apache;
+use self::contender::{Contender, Program};
+use self::rows::{ROWS, Row};
+use self::turn::Turn;
+use crate::bookie::probe::Probe;
+use crate::server;
+
+const NEWEST: &str = "5.0.1";
+const USAGE: &str = "usage: bench pulsar [FLAG VALUE]...
+  --against  a version of Apache Pulsar (5.0.1), `self`, or the path of another magnetar
+  --flags    more flags for that other magnetar
+  --client   magnetar (the default) or pulsar-perf, whose turns take 10 s after 10 s of warm-up
+  --rows     some of 10k,topics,1k,shared,keys,fanout,tls,large,waiting,small,batched,drain,many
+  --bookies  1 or 3 (3), on both sides
+  --rounds   of four turns, for each row (2)
+  --seconds  of a turn (10)
+  --warmup   seconds of a row's load for the JVM before its turns, six times that before the first row (15)
+Needs Maven, and for Pulsar 5 a JDK 25. Data go below TMPDIR: up to 60 GB. MAGNETAR_BIN names a binary other than the one built here.";
+const HEAD: &str =
+    "| 1 KiB, unbatched, unless said | µs of server CPU a message | ratio (range) | msg/s in | out \
+| publish p50 ms | p99 | p99.9 | bytes written a byte and copy | resident MB |
+|---|---|---|---|---|---|---|---|---|---|";
+
+struct Options {
+    against: String,
+    flags: String,
+    pulsar_perf: bool,
+    rows: Vec<Row>,
+    bookies: u32,
+    rounds: usize,
+    seconds: u64,
+    warmup: u64,
+}
+
+impl Options {
+    fn parse(arguments: &[String]) -> Result<Self> {
+        let mut options = Options {
+            against: NEWEST.into(),
+            flags: String::new(),
+            pulsar_perf: false,
+            rows: ROWS.into(),
+            bookies: 3,
+            rounds: 2,
+            seconds: 10,
+            warmup: 15,
+        };
+        let row = |id| ROWS.into_iter().find(|row| row.id == id).with_context(|| format!("no row {id}"));
+        for pair in arguments.chunks(2) {
+            match (pair[0].as_str(), pair.get(1).context("a value is missing")?.as_str()) {
+                ("--against", peer) => options.against = peer.into(),
+                ("--flags", flags) => options.flags = flags.into(),
+                ("--client", client @ ("magnetar" | "pulsar-perf")) => {
+                    options.pulsar_perf = client != "magnetar"
+                }
+                ("--rows", ids) => options.rows = ids.split(',').map(row).collect::<Result<_>>()?,
+                ("--bookies", count @ ("1" | "3")) => options.bookies = count.parse()?,
+                ("--rounds", count) => options.rounds = count.parse()?,
+                ("--seconds", count) => options.seconds = count.parse()?,
+                ("--warmup", count) => options.warmup = count.parse()?,
+                (flag, value) => bail!("{flag} {value} is not understood"),
+            }
+        }
+        ensure!(options.rounds > 0 && options.seconds > 0 && options.warmup > 0, "numbers begin at 1");
+        // It cannot leave a backlog.
+        options.rows.retain(|row| !options.pulsar_perf || row.backlog == 0);
+        Ok(options)
+    }
+}
+
+pub(crate) fn run(arguments: &[String]) -> Result<()> {
+    let options = Options::parse(arguments).context(USAGE)?;
+    let binary = server::build()?;
+    let peer = match options.against.as_str() {
+        "self" => Program::Magnetar(binary.clone(), options.flags.clone()),
+        path if path.contains('/') => Program::Magnetar(path.into(), options.flags.clone()),
+        version => Program::Apache(Apache::fetch(version)?),
+    };
+    let tool = options.pulsar_perf.then(|| Apache::fetch(NEWEST)).transpose()?;
+    print_setting(&options, &peer)?;
+    let start = |name: &str, program: &Program| {
+        let side = Contender::start(program, &binary, options.bookies)?;
+        let percent = side.awake(|| side.idle_percent(Duration::from_secs(options.seconds)))?;
+        println!(
+            "- {name}: ready in {:.1?}; idle {percent:.1} % of a core, {:.0} MB",
+            side.ready_in,
+            usage::rss_mb(side.pid())?
+        );
+        anyhow::Ok(side)
+    };
+    let sides = [start("ours", &Program::Magnetar(binary.clone(), String::new()))?, start("theirs", &peer)?];
+
+    println!("\n{HEAD}");
+    for (number, row) in options.rows.iter().enumerate() {
+        // A turn must not inherit a backlog, but many topics take long to create.
+        let topic = |turn: usize| format!("{}-{}", row.id, if row.topics > 1 { 0 } else { turn });
+        if let Program::Apache(_) = peer {
+            let seconds = options.warmup * if number == 0 { 6 } else { 1 };
+            sides[1].awake(|| turn::run(&sides[1], row, &topic(0), seconds))?;
+        }
+        let mut turns = [Vec::new(), Vec::new()];
+        for (turn, at) in (1..).zip([0, 1, 1, 0].repeat(options.rounds)) {
+            let measured = sides[at].awake(|| match &tool {
+                Some(tool) => pulsar_perf::run(tool, &sides[at], row, &topic(turn)),
+                None => turn::run(&sides[at], row, &topic(turn), options.seconds),
+            });
+            turns[at].push(measured.with_context(|| format!("{}, turn {turn}", row.title))?);
+        }
+        print_row(row, &turns, options.bookies);
+    }
+    Ok(())
+}
+
+fn print_setting(options: &Options, peer: &Program) -> Result<()> {
+    let Options { against, flags, bookies, .. } = options;
+    let peer = match peer {
+        Program::Apache(apache) => format!("Apache Pulsar {against} on {}", apache.java_version()?),
+        Program::Magnetar(..) => format!("{against} {flags}"),
+    };
+    println!("Each cell: Magnetar {} / {peer}; bookies: {bookies}\n", env!("CARGO_PKG_VERSION"));
+    let syncs = Probe::new(tempfile::tempdir()?.path(), 0, 0)?.sync_us()?;
+    let (kernel, cores) =
+        (std::fs::read_to_string("/proc/sys/kernel/osrelease")?, std::thread::available_parallelism()?);
+    let [p50, p99] = [0.5, 0.99].map(|quantile| syncs.value_at_quantile(quantile));
+    println!("- Linux {}, {cores} cores; the disk's own sync: p50 {p50} µs, p99 {p99} µs", kernel.trim());
+    Ok(())
+}
+
+/// Means over the turns. The range is that of the ratios of neighbouring turns.
+fn print_row(row: &Row, turns: &[Vec<Turn>; 2], copies: u32) {
+    let means = |figure: &dyn Fn(&Turn) -> f64| {
+        turns.each_ref().map(|side| side.iter().map(figure).sum::<f64>() / side.len() as f64)
+    };
+    let both = |digits: usize, figure: &dyn Fn(&Turn) -> f64| {
+        means(figure).map(|mean| format!("{mean:.digits$}")).join(" / ")
+    };
+    let micros = |turn: &Turn| turn.cost.cpu_seconds * 1e6 / turn.sent.messages;
+    let mut ratios: Vec<_> =
+        turns[0].iter().zip(&turns[1]).map(|(ours, theirs)| micros(ours) / micros(theirs)).collect();
+    ratios.sort_by(f64::total_cmp);
+    let [ours, theirs] = means(&micros);
+    let cells = [
+        both(usize::from(ours < 100.0), &micros),
+        format!("**{:.2}** ({:.2}–{:.2})", ours / theirs, ratios[0], ratios[ratios.len() - 1]),
+        both(0, &|turn| turn.sent.messages_per_second),
+        both(0, &|turn| turn.received),
+        both(1, &|turn| turn.sent.p50_ms),
+        both(1, &|turn| turn.sent.p99_ms),
+        both(0, &|turn| turn.sent.p999_ms),
+        both(1, &|turn| turn.cost.disk_bytes / turn.sent.messages / f64::from(row.size * copies)),
+        both(0, &|turn| turn.cost.resident_mb),
+    ];
+    println!("| {} | {} |", row.title, cells.join(" | "));
+}
