@@ -1,6 +1,6 @@
 //! The topics in memory: loaded on first use, closed and deleted here.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -45,6 +45,8 @@ struct Slots {
     /// No load begins any more.
     closed: bool,
     topics: HashMap<TopicName, Slot>,
+    /// See [`TopicRegistry::take_departed`].
+    departed: HashSet<TopicName>,
     /// Topics that are being deleted, with their policies and schemas; the signal is given at the end.
     deleted: HashMap<TopicName, Signal>,
 }
@@ -143,6 +145,24 @@ impl TopicRegistry {
             _ => None,
         });
         live.collect()
+    }
+
+    /// The topics that have left memory since the last call. Those that ended by themselves count after [`Self::sweep`].
+    pub(crate) fn take_departed(&self) -> HashSet<TopicName> {
+        std::mem::take(&mut self.slots().departed)
+    }
+
+    /// The caller of [`Self::take_departed`] has unloaded this one itself.
+    pub(crate) fn ignore_departure(&self, topic: &TopicName) {
+        self.slots().departed.remove(topic);
+    }
+
+    /// Finds the topics that have ended by themselves. Goes through all that are in memory.
+    pub(crate) fn sweep(&self) {
+        let Slots { topics, departed, .. } = &mut *self.slots();
+        let has_ended = |handle: &Handle| handle.is_closed() && handle.closed().now_or_never().is_some();
+        let ended = topics.extract_if(|_, slot| matches!(slot, Slot::Loaded(handle) if has_ended(handle)));
+        departed.extend(ended.map(|(topic, _)| topic));
     }
 
     /// The topics of a namespace that are in memory.
@@ -406,6 +426,10 @@ impl TopicRegistry {
             Some(Slot::Loaded(handle)) => Some(handle.clone()),
             _ => None,
         };
+        if previous.is_some() {
+            // The new load may fail.
+            slots.departed.insert(topic.clone());
+        }
         let loading = self.start_load(topic.clone(), purpose, previous);
         slots.topics.insert(topic.clone(), Slot::Loading(loading.clone()));
         Ok(loading)
@@ -473,6 +497,7 @@ impl TopicRegistry {
         let mut slots = self.slots();
         if matches!(slots.topics.get(topic), Some(Slot::Loaded(handle)) if handle.same_topic(closed)) {
             slots.topics.remove(topic);
+            slots.departed.insert(topic.clone());
         }
     }
 

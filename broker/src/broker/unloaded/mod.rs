@@ -16,7 +16,6 @@ mod stored_topic;
 mod tests;
 mod visit;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +39,8 @@ use stored_topic::{Due, StoredTopic};
 /// Between two rounds.
 const ROUND: Duration = Duration::from_secs(2);
 
+/// Between two searches for topics that have failed. Mostly their clients have loaded them again long before.
+const SWEEP_EVERY: Duration = Duration::from_secs(30);
 /// After some work there is a pause of so many times its duration: a fifth of a thread's time is spent.
 const PAUSES: u32 = 4;
 
@@ -80,8 +81,7 @@ struct Keeper {
     service: Arc<BrokerService>,
     claims: Claims,
     namespaces: Namespaces,
-    /// Those in memory at the last round.
-    loaded: HashSet<TopicName>,
+    swept_at: Duration,
 }
 
 impl Keeper {
@@ -90,7 +90,7 @@ impl Keeper {
             service,
             claims: Claims::default(),
             namespaces: Namespaces::default(),
-            loaded: HashSet::new(),
+            swept_at: Duration::ZERO,
         }
     }
 
@@ -119,10 +119,14 @@ impl Keeper {
 
     /// Topics that have left memory since the last round, or are gone.
     async fn look_at_departed(&mut self) {
-        let name = |handle: crate::topic::Handle| handle.name().parse::<TopicName>().ok();
-        let loaded: HashSet<TopicName> = self.service.topics.loaded().into_iter().filter_map(name).collect();
-        let before = std::mem::replace(&mut self.loaded, loaded);
-        for topic in before.difference(&self.loaded) {
+        let now = self.service.clock.now();
+        if now >= self.swept_at + SWEEP_EVERY {
+            self.swept_at = now;
+            self.service.topics.sweep();
+        }
+        for topic in &self.service.topics.take_departed() {
+            // A standalone's store answers at once, and thousands may have left together.
+            tokio::task::yield_now().await;
             // It may have been used until then.
             self.service.unloaded.forget(topic);
             look_again(&self.service, topic, None).await;

@@ -73,5 +73,9 @@ async fn visit(service: &BrokerService, topic: &TopicName) -> Result<Option<Left
         return Err(LoadError::NotFound(topic.clone()));
     }
     let figures = Figures::of(&handle.stats().await?);
-    Ok(service.topics.unload_unused(topic).await?.then_some(Left { figures, at_rest }))
+    if !service.topics.unload_unused(topic).await? {
+        return Ok(None);
+    }
+    service.topics.ignore_departure(topic);
+    Ok(Some(Left { figures, at_rest }))
 }

@@ -172,3 +172,18 @@ async fn a_namespace_decides_what_first_use_creates() {
     assert!(matches!(registry.partitions_for_use(&topic("u"), true).await, Err(LoadError::NotFound(_))));
     assert_eq!(registry.partitions_for_use(&topic("t"), true).await.expect("it exists"), 3);
 }
+
+#[tokio::test]
+async fn a_topic_that_ends_by_itself_is_reported_as_departed_once() {
+    let (registry, loader, _) = registry(Loader::default()).await;
+    loader.go.give();
+    for name in ["stays", "ends"] {
+        registry.get_or_load(&topic(name), true).await.expect("loaded");
+    }
+    loader.tasks.lock().expect("no panic").pop();
+    for departed in [vec![topic("ends")], vec![]] {
+        registry.sweep();
+        assert_eq!(Vec::from_iter(registry.take_departed()), departed);
+    }
+    assert_eq!(registry.loaded().len(), 1);
+}
