@@ -42,8 +42,9 @@ pub(super) struct Answered {
 #[derive(Default)]
 pub(super) struct Outstanding {
     sent: HashMap<Key, Sent>,
-    /// Requests whose key is on the wire, with the time they came. Nearly always empty.
-    held: VecDeque<(Outgoing, Duration)>,
+    /// Requests whose key is on the wire, with the time they came. No queue is empty. There are tens of thousands when many
+    /// ledgers are created right after a start.
+    held: HashMap<Key, VecDeque<(Outgoing, Duration)>>,
 }
 
 /// What a request turned into.
@@ -65,7 +66,7 @@ impl Outstanding {
     ) -> Admission {
         match self.sent.entry(request.key()) {
             Entry::Occupied(_) => {
-                self.held.push_back((request, now));
+                self.held.entry(request.key()).or_default().push_back((request, now));
                 Admission::Held
             }
             Entry::Vacant(place) => {
@@ -85,8 +86,11 @@ impl Outstanding {
     /// The request that an answer belongs to.
     pub(super) fn answered(&mut self, key: Key) -> Option<Answered> {
         let Sent { waiting, at: sent } = self.sent.remove(&key)?;
-        let next = self.held.iter().position(|(request, _)| request.key() == key);
-        let next = next.and_then(|index| self.held.remove(index)).map(|(request, _)| request);
+        let mut held = self.held.remove(&key).unwrap_or_default();
+        let next = held.pop_front().map(|(request, _)| request);
+        if !held.is_empty() {
+            self.held.insert(key, held);
+        }
         Some(Answered { waiting, sent, next })
     }
 
@@ -98,10 +102,13 @@ impl Outstanding {
                 freed += bytes;
             }
         }
-        self.held.retain(|(request, at)| {
-            let keep = *at > before;
-            freed += if keep { 0 } else { request.bytes() };
-            keep
+        self.held.retain(|_, held| {
+            held.retain(|(request, at)| {
+                let keep = *at > before;
+                freed += if keep { 0 } else { request.bytes() };
+                keep
+            });
+            !held.is_empty()
         });
         freed
     }
