@@ -18,8 +18,8 @@ Needs etcd: in PATH, or named by MAGNETAR_ETCD. MAGNETAR_BIN names a binary othe
 
 const TOPICS: usize = 10_000;
 
-/// Idle topics have left memory by then: two looks of a broker in five minutes each.
-const IDLE_MAX: Duration = Duration::from_secs(11 * 60);
+/// Idle topics have left memory by then.
+const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 const LOOK: Duration = Duration::from_secs(5);
 
 /// Runs `bench cluster` with these arguments.
@@ -30,7 +30,8 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
         _ => bail!("{USAGE}"),
     };
     let program = magnetar_tests::etcd::program().map_err(anyhow::Error::msg)?;
-    let mut cluster = Cluster::start(program, &Layout::local(2))?;
+    let mut cluster =
+        Cluster::start(program, &Layout { broker_flags: &["--idle-topics", "20s"], ..Layout::local(2) })?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(measure(&mut cluster, topics))
 }

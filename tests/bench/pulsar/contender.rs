@@ -85,6 +85,8 @@ impl Contender {
         kill_process(Pid::from_child(&self.process.0), Signal::CONT)?;
         let done = work();
         kill_process(Pid::from_child(&self.process.0), Signal::STOP)?;
+        // What it left in the page cache would be written during the other side's turn.
+        rustix::fs::syncfs(File::open(self.secrets.path(""))?)?;
         done
     }
 
