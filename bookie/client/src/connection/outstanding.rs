@@ -194,4 +194,21 @@ mod tests {
             assert_eq!(done.try_recv().expect("told").outcome, AddOutcome::Failed);
         }
     }
+
+    #[test]
+    fn held_requests_go_out_in_their_order_and_for_their_own_key_only() {
+        let mut outstanding = Outstanding::default();
+        for flags in [Flags::NONE, Flags::RECOVERY_READ, Flags::NONE] {
+            outstanding.admit(add().0, AT, |_| ());
+            outstanding.admit(read(flags).0, AT, |_| ());
+        }
+        let mut released = Vec::new();
+        while let Some(next) = outstanding.answered(Key::Read(LedgerId(1), None)).expect("known").next {
+            let Outgoing::Read(read) = &next else { panic!("an add for the answer to a read") };
+            released.push(read.flags);
+            assert_eq!(outstanding.admit(next, AT, |_| ()), Admission::Send);
+        }
+        assert_eq!(released, [Flags::RECOVERY_READ, Flags::NONE]);
+        assert_eq!(outstanding.fail_all(), 3 * (ENTRY_OVERHEAD + 7));
+    }
 }
