@@ -23,6 +23,7 @@ pub mod runtime;
 pub mod shutdown;
 pub mod storage;
 pub mod telemetry;
+pub mod text;
 pub mod topic_name;
 pub mod usage;
 

@@ -5,6 +5,7 @@ use crate::config::ClientConfig;
 use crate::connection::{Context, Load};
 use crate::error::LedgerError;
 use crate::ids::Ids;
+use crate::info::{self, DiskSpace};
 use crate::last_segment::LastSegment;
 use crate::metadata;
 use crate::placement::{PlacementPolicy, Space, TopologyWatch};
@@ -176,6 +177,11 @@ impl Client {
     /// Damaged copies that this client has met. Readers got another copy, or an error.
     pub fn bad_replicas(&self) -> BadReplicaReport {
         self.shared.bad_replicas.told()
+    }
+
+    /// Asks the bookie at `host:port` for its disks. `None`: it does not answer, or does not tell. Cancel-safe.
+    pub async fn disk_space(&self, address: &str) -> Option<DiskSpace> {
+        info::disk_space(self.pool().context(), address).await.ok()
     }
 
     pub(crate) fn report_bad(&self, bad: BadReplica) {

@@ -17,8 +17,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// The longest answer: the list of a ledger whose entries lie there in the most awkward way.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// FREE_DISK_SPACE in a request for bookie info.
-const FREE_DISK_SPACE: i64 = 0x2;
+/// TOTAL_DISK_CAPACITY and FREE_DISK_SPACE in a request for bookie info.
+const CAPACITY_AND_FREE: i64 = 0x3;
+
+/// The disks of a bookie's ledgers, together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// What there is still room for.
+    pub free_bytes: u64,
+    /// 0 if the bookie does not tell.
+    pub total_bytes: u64,
+}
 
 /// Why a bookie's answer is not known.
 #[derive(Debug, thiserror::Error)]
@@ -58,18 +67,19 @@ pub(crate) async fn entries(
     list.availability_of_entries_of_ledger.map(Some).ok_or(AskError::Senseless)
 }
 
-/// The bytes that a bookie still has room for.
-pub(crate) async fn free_bytes(context: &Context, address: &str) -> Result<u64, AskError> {
+pub(crate) async fn disk_space(context: &Context, address: &str) -> Result<DiskSpace, AskError> {
     let request = Request {
-        get_bookie_info_request: Some(v3::GetBookieInfoRequest { requested: Some(FREE_DISK_SPACE) }),
+        get_bookie_info_request: Some(v3::GetBookieInfoRequest { requested: Some(CAPACITY_AND_FREE) }),
         ..question(OperationType::GetBookieInfo)
     };
     let response = ask(context, address, &request).await?;
     if Code::from_v3(response.status) != Code::Ok {
         return Err(AskError::Refused(Code::from_v3(response.status)));
     }
-    let free = response.get_bookie_info_response.and_then(|info| info.free_disk_space);
-    free.and_then(|free| u64::try_from(free).ok()).ok_or(AskError::Senseless)
+    let info = response.get_bookie_info_response.ok_or(AskError::Senseless)?;
+    let bytes = |told: Option<i64>| u64::try_from(told?).ok();
+    let free_bytes = bytes(info.free_disk_space).ok_or(AskError::Senseless)?;
+    Ok(DiskSpace { free_bytes, total_bytes: bytes(info.total_disk_capacity).unwrap_or(0) })
 }
 
 /// There is one question a connection, so any transaction id will do.

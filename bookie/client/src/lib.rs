@@ -34,5 +34,6 @@ pub use client::{Client, LedgerOptions};
 pub use config::ClientConfig;
 pub use draft::Draft;
 pub use error::{AppendError, LedgerError};
+pub use info::DiskSpace;
 pub use reader::Reader;
 pub use writer::{ClosedLedger, Event, Writer};

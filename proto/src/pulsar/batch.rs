@@ -45,6 +45,13 @@ pub struct Messages {
     left: u32,
 }
 
+impl Messages {
+    /// The size that the next message claims for its metadata, which can take twenty times that once it is decoded.
+    pub fn next_metadata_bytes(&self) -> Option<u32> {
+        self.rest.first_chunk().filter(|_| self.left > 0).copied().map(u32::from_be_bytes)
+    }
+}
+
 impl Iterator for Messages {
     type Item = Result<(SingleMessageMetadata, Bytes), BatchError>;
 

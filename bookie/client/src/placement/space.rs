@@ -49,7 +49,9 @@ impl Space {
             let mut found = HashMap::new();
             // One after the other: there is no hurry.
             for (bookie, service) in bookies.writable() {
-                if let Ok(free) = info::free_bytes(&context, &service.address()).await {
+                if let Ok(info::DiskSpace { free_bytes: free, .. }) =
+                    info::disk_space(&context, &service.address()).await
+                {
                     found.insert(bookie.clone(), free);
                 }
             }

@@ -1,0 +1,108 @@
+//! Text for people: sizes, ages, bytes, and the name that was probably meant.
+
+use std::fmt::Write;
+
+/// Longer names are not compared: the work grows with the product of their lengths.
+const COMPARED_BYTES_MAX: usize = 128;
+
+/// Up to three of `known` that `typed` may be a slip for, or a part of; the nearest first.
+pub fn similar<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
+    let slips_max = (typed.len() / 3).clamp(1, 3);
+    let lower = typed.to_lowercase();
+    let distance = |name: &'a str| {
+        let is_close = name.len().abs_diff(typed.len()) <= slips_max && typed.len() <= COMPARED_BYTES_MAX;
+        let slips = is_close.then(|| strsim::osa_distance(&lower, &name.to_lowercase()));
+        let part = (typed.len() >= 3 && name.contains(typed)).then_some(slips_max + 1);
+        Some((slips.filter(|slips| *slips <= slips_max).or(part)?, name))
+    };
+    let mut found: Vec<_> = known.into_iter().filter(|name| *name != typed).filter_map(distance).collect();
+    found.sort_by_key(|(distance, _)| *distance);
+    found.dedup();
+    found.into_iter().take(3).map(|(_, name)| name).collect()
+}
+
+/// "did you mean 'a' or 'b'?", if there are [`similar`] names.
+pub fn did_you_mean<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    let names = similar(typed, known);
+    (!names.is_empty()).then(|| format!("did you mean '{}'?", names.join("' or '")))
+}
+
+/// `512 B`, `1.5 MiB`.
+pub fn size(bytes: u64) -> String {
+    match bytes.checked_ilog(1024).unwrap_or(0) {
+        0 => format!("{bytes} B"),
+        power => {
+            let unit = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize - 1];
+            format!("{:.1} {unit}", bytes as f64 / 1024_f64.powf(power.into()))
+        }
+    }
+}
+
+/// `90 s`, `5 min`, `3 d`: in the largest unit of which there are two.
+pub fn age(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3_600, "h"), (60, "min")];
+    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
+    format!("{} {unit}", seconds / length)
+}
+
+/// `1,234,567`.
+pub fn count(number: u64) -> String {
+    match number {
+        ..1000 => number.to_string(),
+        _ => format!("{},{:03}", count(number / 1000), number % 1000),
+    }
+}
+
+/// Control characters as escapes, so that a user's text neither steers a terminal nor breaks a line.
+pub fn printable(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => line.extend(letter.escape_default()),
+            false => line.push(letter),
+        }
+    }
+    line
+}
+
+/// Two small digits a byte.
+pub fn hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(2 * bytes.len());
+    bytes.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+    text
+}
+
+/// The reverse of [`hex`]. White space does not count.
+pub fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let mut digits = text.chars().filter(|letter| !letter.is_whitespace()).map(|letter| letter.to_digit(16));
+    let mut bytes = Vec::with_capacity(text.len() / 2);
+    while let Some(high) = digits.next() {
+        bytes.push((high? * 16 + digits.next()??) as u8);
+    }
+    Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slips_come_before_longer_names_and_strangers_not_at_all() {
+        let known = ["orders-eu", "payments", "Orders", "orders", "ordres"];
+        assert_eq!(similar("orders", known), ["Orders", "ordres", "orders-eu"]);
+        assert_eq!(did_you_mean("zebra", known), None);
+    }
+
+    #[test]
+    fn numbers_are_short_at_both_ends_of_their_range() {
+        assert_eq!([0, 1023, 1536, u64::MAX].map(size), ["0 B", "1023 B", "1.5 KiB", "16.0 EiB"]);
+        assert_eq!([0, 119, 120, 172_800].map(age), ["0 s", "119 s", "2 min", "2 d"]);
+        assert_eq!([999, 1_002_003].map(count), ["999", "1,002,003"]);
+    }
+
+    #[test]
+    fn escapes_of_terminals_and_odd_digits_do_not_pass() {
+        assert_eq!(printable("é\n\u{1b}[2J"), r"é\n\u{1b}[2J");
+        assert_eq!(["00 fF", "0", "0g"].map(from_hex), [Some(vec![0, 255]), None, None]);
+    }
+}
