@@ -7,7 +7,9 @@ pub mod access;
 pub mod admin;
 pub mod balance;
 pub mod broker;
+pub mod browse;
 pub mod config;
+mod console;
 pub mod cursor;
 pub mod dispatch;
 pub mod managed_ledger;
@@ -17,6 +19,7 @@ pub mod policies;
 pub mod protocol;
 pub mod schemas;
 pub mod service;
+pub mod survey;
 pub mod topic;
 mod trouble;
 

@@ -6,14 +6,17 @@ use std::path::{Path, PathBuf};
 use regex::Regex;
 
 /// A module imports only what stands behind it here.
-const ORDER: [&str; 16] = [
+const ORDER: [&str; 19] = [
     // Starts and stops the rest.
     "service",
     // Fronts: requests in, answers out.
+    "console",
     "admin",
     "metrics",
     "protocol",
     // What they serve from.
+    "survey",
+    "browse",
     "broker",
     "access",
     "config",

@@ -78,7 +78,8 @@ async fn owned(
 
 async fn list_of_cluster(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<Value>> {
     if cluster != service.config.cluster {
-        return Err(AdminError::not_found(format!("a broker of cluster {cluster} here")));
+        return Err(AdminError::not_found(format!("a broker of cluster {cluster} here"))
+            .with_hint(format!("this is cluster {}", service.config.cluster)));
     }
     Ok(list(service).await)
 }

@@ -1,20 +1,20 @@
 //! Errors of the admin API: a status code and `{"reason": …}`, as Pulsar's tools expect.
 
-use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use serde_json::json;
 
 use crate::access::Denied;
-use crate::broker::ListError;
 use crate::broker::peers::{PeerAnswer, Unreachable};
+use crate::broker::{ListError, TooManySearches};
 use crate::namespace::{LoadError, StoreError};
 use crate::topic::TopicError;
 
-/// A refused or failed call. The reason says what to do next.
-#[derive(Debug)]
+/// A refused or failed call. The reason says what to do next. Layers find it among the extensions of its response.
+#[derive(Clone, Debug)]
 pub(crate) struct AdminError {
     status: StatusCode,
     reason: String,
@@ -59,6 +59,23 @@ impl AdminError {
     fn failed(status: StatusCode, error: impl std::fmt::Display) -> Self {
         tracing::warn!(%error, "admin call failed");
         Self::new(status, error.to_string())
+    }
+
+    /// Adds what to do.
+    pub(super) fn with_hint(self, hint: impl std::fmt::Display) -> Self {
+        Self::new(self.status, format!("{}; {hint}", self.reason))
+    }
+
+    pub(super) fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+
+    /// A topic moves, or a broker or a bookie is away or busy: the same call may work soon.
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(
+            self.status,
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY | StatusCode::TOO_MANY_REQUESTS
+        )
     }
 
     pub(super) fn new(status: StatusCode, reason: impl Into<String>) -> Self {
@@ -118,6 +135,12 @@ impl From<ListError> for AdminError {
     }
 }
 
+impl From<TooManySearches> for AdminError {
+    fn from(error: TooManySearches) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+    }
+}
+
 impl From<InvalidName> for AdminError {
     fn from(error: InvalidName) -> Self {
         Self::precondition(error.to_string())
@@ -146,10 +169,15 @@ impl From<LoadError> for AdminError {
             LoadError::InvalidName(error) => return error.into(),
             LoadError::Store(error) => return error.into(),
             LoadError::Topic(error) => return error.into(),
-            LoadError::UnknownNamespace(_) | LoadError::NotFound(_) | LoadError::NoSuchPartition { .. } => {
-                StatusCode::NOT_FOUND
+            LoadError::NotFound(topic) => return Self::not_found(format!("topic {topic}")),
+            LoadError::UnknownNamespace(_) | LoadError::NoSuchPartition { .. } => StatusCode::NOT_FOUND,
+            LoadError::Partitioned(topic) => {
+                let reason = format!(
+                    "topic {topic} is partitioned; name one partition, as in {}",
+                    topic.with_partition(0).local()
+                );
+                return Self::new(StatusCode::METHOD_NOT_ALLOWED, reason);
             }
-            LoadError::Partitioned(_) => StatusCode::METHOD_NOT_ALLOWED,
             LoadError::ShuttingDown | LoadError::NotServed(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
@@ -184,6 +212,7 @@ impl IntoResponse for AdminError {
     fn into_response(self) -> Response {
         let challenge =
             (self.status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
-        (self.status, challenge, Json(json!({ "reason": self.reason }))).into_response()
+        (self.status, challenge, Extension(self.clone()), Json(json!({ "reason": self.reason })))
+            .into_response()
     }
 }

@@ -94,7 +94,9 @@ impl<T: FromStr, S: Send + Sync> FromRequestParts<S> for Last<T> {
         let params = params.map_err(|rejection| AdminError::bad_request(rejection.body_text()))?;
         let (name, text) =
             params.iter().last().ok_or_else(|| AdminError::internal("a path without parameters"))?;
-        text.parse().map(Self).map_err(|_| AdminError::bad_request(format!("{text:?} is no {name}")))
+        text.parse()
+            .map(Self)
+            .map_err(|_| AdminError::bad_request(format!("{text:?} is no {name}; write a whole number")))
     }
 }
 

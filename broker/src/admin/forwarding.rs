@@ -27,8 +27,11 @@ use crate::broker::peers::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
 /// For the head of another broker's answer: longer than any call of the admin REST takes there.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// A page's script says so with this header: a browser would not let it follow to another origin.
+const FROM_A_SCRIPT: &str = "x-requested-with";
 /// Headers of one connection (RFC 9110, 7.6.1), and those that are written anew for the next.
-const OF_A_CONNECTION: [&str; 11] = [
+const OF_A_CONNECTION: [&str; 12] = [
+    FROM_A_SCRIPT,
     ORIGINAL_PRINCIPAL,
     "authorization",
     "connection",
@@ -55,7 +58,9 @@ pub(super) async fn forward(
         .as_ref()
         .filter(|_| is_encrypted)
         .unwrap_or(&service.advertised.http_url);
-    if !service.ownership.is_shared() || came_by(&request, own) {
+    if !service.ownership.is_shared()
+        || (came_by(&request, own) && !request.headers().contains_key(FROM_A_SCRIPT))
+    {
         return as_safe(next.run(request).await, is_encrypted);
     }
     let (head, body) = request.into_parts();

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::RequestPartsExt;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
 
-use super::error::AdminResult;
+use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
 use super::routes::{Need, Needs};
 use crate::access::{Caller, Login, Permission, Scope, Subscriptions, audit};
@@ -19,7 +19,11 @@ use crate::broker::BrokerService;
 use crate::broker::peers::ORIGINAL_PRINCIPAL;
 use crate::namespace::recording;
 
-/// Handlers find the [`Caller`] among the request's extensions.
+/// When the caller's credentials end, in ms since 1970: an answer that is streamed must end then.
+#[derive(Clone, Copy)]
+pub(super) struct Expiry(pub(super) Option<u64>);
+
+/// Handlers find the [`Caller`] and its [`Expiry`] among the request's extensions.
 pub(super) async fn check(
     State((service, needs)): State<(Arc<BrokerService>, Arc<Needs>)>,
     request: Request,
@@ -82,12 +86,21 @@ async fn admit(
     if need == Need::Public {
         return Ok(Caller::default());
     }
+    // A browser would lend its certificate, or its place in the network, to any page that it shows.
+    let site = head.headers.get("sec-fetch-site");
+    if !head.method.is_safe() && site.is_some_and(|site| site == "cross-site" || site == "same-site") {
+        return Err(AdminError::new(
+            StatusCode::FORBIDDEN,
+            "pages of other sites may change nothing here; use /console/",
+        ));
+    }
     let original = head
         .headers
         .get(ORIGINAL_PRINCIPAL)
         .map(|role| String::from_utf8_lossy(role.as_bytes()).into_owned());
     let login = Login { credentials: Credentials::of_headers(&head.headers), original };
-    let (caller, _) = service.access.admit(&login, link).await?;
+    let (caller, expires_ms) = service.access.admit(&login, link).await?;
+    head.extensions.insert(Expiry(expires_ms));
     if service.access.is_on()
         && let Some(permission) = permission(need, route, head).await?
     {

@@ -22,6 +22,7 @@ use super::routes::get;
 use super::{Routes, Service};
 use crate::broker::BrokerService;
 use crate::namespace::heartbeat_of;
+use crate::survey::too_few_bookies;
 
 /// A message that takes longer than this to be stored is as good as refused: publishers would have given up on theirs soon.
 const STORED_MAX: Duration = Duration::from_secs(10);
@@ -163,18 +164,12 @@ async fn explain(service: &BrokerService, found: String) -> String {
         Ok(bookies) => bookies,
         Err(error) => return format!("{found}, and the metadata store fails: {error}"),
     };
-    let (needed, writable) = (service.config.ensemble as usize, bookies.writable().count());
-    if writable >= needed {
-        return format!("{found}; {writable} bookies say that they take messages: look at their logs");
-    }
-    let read_only = bookies.read_only().count();
-    let advice = match read_only {
-        0 => "start bookies",
-        _ => "free or add space on the disks of those that are read-only, or start others",
-    };
-    format!(
-        "a ledger needs {needed} writable bookies and there are {writable} ({read_only} read-only); {advice}"
-    )
+    too_few_bookies(&bookies, service.config.ensemble).unwrap_or_else(|| {
+        format!(
+            "{found}; {} bookies say that they take messages: look at their logs",
+            bookies.writable().count()
+        )
+    })
 }
 
 /// Deletes the topics of brokers that are gone for good, or had another address: else each would leave one.

@@ -29,6 +29,7 @@ mod isolation;
 mod lookup;
 mod merged_stats;
 mod message_id;
+mod messages;
 mod namespace_topics;
 mod namespaces;
 mod new_partitions;
@@ -37,12 +38,15 @@ mod permissions;
 mod policies;
 mod publishing;
 mod redirect;
+mod replay;
 mod resource_groups;
 mod resource_quotas;
 mod routes;
 mod schemas;
+mod similar;
 mod subscription_changes;
 mod subscriptions;
+mod survey;
 mod targets;
 mod tenants;
 #[cfg(test)]
@@ -51,6 +55,7 @@ mod top;
 mod topics;
 mod unsupported;
 mod v1;
+mod why;
 
 use std::sync::Arc;
 
@@ -64,16 +69,18 @@ use crate::broker::BrokerService;
 use error::AdminError;
 use routes::Need::{Metrics, Public};
 use routes::{Routes, get};
+pub use similar::HINTS;
 
 /// No admin body is larger: policies and schemas are a few KiB.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 type Service = axum::extract::State<Arc<BrokerService>>;
 
-/// Every path that the HTTP port answers.
+/// Every path of the REST.
 pub fn router(service: Arc<BrokerService>) -> Router {
     let (router, needs) = all_routes(&service).into_parts();
     router
+        .layer(middleware::from_fn_with_state(Arc::clone(&service), similar::suggest))
         .layer(middleware::from_fn_with_state((Arc::clone(&service), Arc::new(needs)), guard::check))
         .layer(middleware::from_fn(detached::detached))
         .with_state(service)
@@ -87,16 +94,21 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             .merge(subscriptions::routes())
             .merge(entries::routes())
             .merge(dead_letters::routes())
+            .merge(messages::of_owner())
+            .merge(replay::routes())
+            .merge(why::routes())
             .merge(policies::of_topics())
             .wrapped(|router| router.layer(to_owner.clone()))
             // Any broker answers these: they are about records, or ask the owners themselves.
             .merge(partitions::routes())
+            .merge(messages::routes())
             .merge(permissions::of_topics())
     };
     let admin = Routes::new()
         .merge(brokers::routes())
         .merge(broker_stats::routes())
         .merge(top::routes())
+        .merge(survey::routes())
         .merge(dynamic_configuration::routes())
         .merge(bookies::routes())
         .merge(resource_groups::routes())
@@ -123,10 +135,14 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(publishing::routes())
         .route("/metrics", get(Metrics, || async { Redirect::temporary("/metrics/") }))
         .route("/metrics/", get(Metrics, crate::metrics::scrape))
+        .route("/metrics/summary", get(Metrics, crate::metrics::scrape_summary))
         .route("/status.html", get(Public, || async { "OK" }))
         .wrapped(|router| {
             router
-                .fallback(|| async { AdminError::not_found("this path of the admin REST v2") })
+                .fallback(|| async {
+                    AdminError::not_found("this path of the admin REST v2")
+                        .with_hint("paths begin with /admin/v2/, and the console is at /console/")
+                })
                 .method_not_allowed_fallback(|| async {
                     AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
                 })

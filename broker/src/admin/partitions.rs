@@ -112,7 +112,7 @@ async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminR
     Ok(NoContent)
 }
 
-async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
+pub(super) async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
     let (record, mut partitions) =
         of_partitions(&service, &topic, "stats", async |handle| handle.measured_stats().await).await?;
     let mut all = merged_stats::of(partitions.values());
@@ -153,7 +153,10 @@ async fn terminate(service: Service, Topic(topic): Topic) -> AdminResult<Json<Va
 
 async fn metadata(service: &BrokerService, topic: &TopicName) -> AdminResult<PartitionedTopicMetadata> {
     let found = service.store.partitions(topic).await?;
-    found.ok_or_else(|| AdminError::not_found(format!("partitioned topic {topic}")))
+    found.ok_or_else(|| {
+        AdminError::not_found(format!("partitioned topic {topic}"))
+            .with_hint("for a topic without partitions use the plain verb, such as `stats`")
+    })
 }
 
 /// What every partition that was used already answers, by its name, beside the topic's metadata. `call` is the path of the

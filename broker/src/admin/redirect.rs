@@ -16,7 +16,10 @@ use crate::broker::BrokerService;
 use crate::namespace::{Asked, Located, Owner};
 
 /// Calls that any broker answers for a partitioned topic as a whole: what follows the topic's name in the path.
-const OF_ALL: &[&str] = &["", "properties", "internal-info"];
+const OF_ALL: &[&str] =
+    &["", "properties", "internal-info", "stats", "why", "timeline", "messages/page", "messages/copy"];
+/// The same behind the name of a subscription.
+const OF_SUBSCRIPTIONS: &[&str] = &["replicatedSubscriptionStatus", "why", "replayDeadLetters"];
 
 /// Where an answer sends its caller. Among its extensions, for `forwarding`.
 #[derive(Clone)]
@@ -83,7 +86,8 @@ async fn whose(service: &BrokerService, topic: &TopicName, rest: &str, uri: &Uri
     }
     if topic.partition().is_none() && service.store.partitions(topic).await?.is_some() {
         // Creating or deleting it as a plain topic is refused by the handler.
-        let is_ours = OF_ALL.contains(&rest) || rest.ends_with("/replicatedSubscriptionStatus");
+        let is_ours = OF_ALL.contains(&rest)
+            || rest.split('/').nth(2).is_some_and(|call| OF_SUBSCRIPTIONS.contains(&call));
         return Ok(if is_ours { Whose::Ours } else { Whose::Partitions });
     }
     let authoritative =

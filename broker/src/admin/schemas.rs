@@ -145,6 +145,7 @@ fn to_json(version: u64, record: SchemaRecord) -> Value {
 
 fn no_schema(topic: &TopicName) -> AdminError {
     AdminError::not_found(format!("a schema of topic {topic}"))
+        .with_hint("a producer with a schema adds it, or `schemas upload`")
 }
 
 async fn latest(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {

@@ -15,7 +15,7 @@ use super::routes::{get, post, put};
 use super::subscription_changes::{self, Which};
 use super::{Routes, Service, backlog, entries, targets};
 use crate::broker::BrokerService;
-use crate::topic::{Handle, SeekTarget, StartPosition, TopicError, Why};
+use crate::topic::{Handle, SeekTarget, StartPosition, TopicError};
 
 pub(super) fn routes() -> Routes {
     let of_subscription = Routes::new()
@@ -29,8 +29,7 @@ pub(super) fn routes() -> Routes {
         .route("/expireMessages/{count}", post(Consume, expire))
         .route("/properties", get(Consume, properties).put(Consume, describe))
         .route("/analyzeBacklog", post(Consume, backlog::analyze))
-        .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated))
-        .route("/why", get(Consume, why));
+        .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated));
     Routes::new()
         .route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))
         .route(
@@ -139,15 +138,6 @@ async fn set_replicated(
     }
 }
 
-/// Why nothing is delivered. 405 for a partitioned topic: ask about a partition.
-async fn why(
-    service: Service,
-    Topic(topic): Topic,
-    Subscription(name): Subscription,
-) -> AdminResult<Json<Why>> {
-    Ok(Json(targets::load(&service, &topic).await?.why(Some(&name)).await?))
-}
-
 async fn remove(
     service: Service,
     Topic(topic): Topic,
@@ -204,14 +194,22 @@ async fn reset_to_time(
     on_each(&service, &topic, Which::Named(name), reset).await
 }
 
-/// 405 for a partitioned topic: a message is in one partition.
+/// 405 for a partitioned topic: a message is in one partition. The earliest and the latest are in all.
 async fn reset_to_message(
     service: Service,
     Topic(topic): Topic,
     Subscription(name): Subscription,
     body: Body,
 ) -> AdminResult<NoContent> {
-    let (id, topic) = (body.json::<MessageId>()?, targets::load(&service, &topic).await?);
+    let id = body.json::<MessageId>()?;
+    if let end @ (StartPosition::Earliest | StartPosition::Latest) = id.start()? {
+        let reset = move |topic: Handle, name: String| {
+            let target = SeekTarget::Id(end.clone());
+            async move { topic.reset_cursor(&name, target).await }
+        };
+        return on_each(&service, &topic, Which::Named(name), reset).await;
+    }
+    let topic = targets::load(&service, &topic).await?;
     let start = match id.in_batch() {
         // Without the entry the size of the batch is unknown; the next entry is meant.
         Some((position, first)) => match topic.read(position).await? {

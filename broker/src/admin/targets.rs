@@ -5,8 +5,10 @@ use futures::stream::{self, StreamExt};
 use magnetar_common::bundles::Bundles;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::error::{AdminError, AdminResult};
+use crate::access::Caller;
 use crate::broker::BrokerService;
 use crate::broker::peers::topic_path;
 use crate::namespace::{LoadError, Owner, Policies};
@@ -74,6 +76,32 @@ pub(super) async fn ask_owner<T: DeserializeOwned>(
         return Err(answer.into());
     }
     serde_json::from_slice(&answer.body).map_err(AdminError::internal)
+}
+
+/// A call about one topic, as its caller would make it at the topic's owner.
+pub(super) struct Call<'a> {
+    pub(super) caller: &'a Caller,
+    pub(super) topic: &'a TopicName,
+    /// What follows the topic's name in the path.
+    pub(super) rest: &'a str,
+    /// With one it is a POST.
+    pub(super) body: Option<Value>,
+}
+
+impl Call<'_> {
+    /// The owner's answer, or `here` if this broker is the owner.
+    pub(super) async fn or<T: DeserializeOwned>(
+        self,
+        service: &BrokerService,
+        here: impl Future<Output = AdminResult<T>>,
+    ) -> AdminResult<T> {
+        let Some(owner) = service.remote_owner(self.topic).await? else { return here.await };
+        let (method, body) =
+            self.body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
+        let path = format!("{}/{}", topic_path(self.topic), self.rest);
+        let answer = service.call_broker_for(Some(self.caller), &owner, method, &path, body.into()).await?;
+        if answer.is_success() { answer.json().map_err(AdminError::internal) } else { Err(answer.into()) }
+    }
 }
 
 /// Deletes a topic wherever it is served. One that does not exist is fine.

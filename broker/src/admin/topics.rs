@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::response::{NoContent, Response};
+use axum::response::{IntoResponse, NoContent, Response};
 use magnetar_common::bundles::{BundleRange, InvalidRange};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
@@ -17,10 +17,10 @@ use super::extract::{Body, Last, Namespace, OfDomain, Params, Topic};
 use super::namespace_topics::listed;
 use super::routes::Need::{Consume, List, Lookup, TenantAdmin};
 use super::routes::{delete, get, post, put};
-use super::{Routes, Service, internal_info, message_id, targets};
+use super::{Routes, Service, internal_info, message_id, partitions, targets};
 use crate::broker::BrokerService;
 use crate::namespace::StoreError;
-use crate::topic::{CompactionStatus, TopicStats, Why};
+use crate::topic::{CompactionStatus, Timeline};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -39,7 +39,7 @@ pub(super) fn routes() -> Routes {
         .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(Consume, last_message_id))
         .route("/{tenant}/{namespace}/{topic}/unload", put(TenantAdmin, unload))
         .route("/{tenant}/{namespace}/{topic}/terminate", post(TenantAdmin, terminate))
-        .route("/{tenant}/{namespace}/{topic}/why", get(Lookup, why))
+        .route("/{tenant}/{namespace}/{topic}/timeline", get(Lookup, timeline))
         .route("/{tenant}/{namespace}/{topic}/truncate", delete(TenantAdmin, truncate))
         .route("/{tenant}/{namespace}/{topic}/trim", post(TenantAdmin, trim))
         .route(
@@ -145,9 +145,8 @@ async fn remove_property(service: Service, Topic(topic): Topic, params: Params) 
     change_properties(&service, &topic, vec![(key.to_owned(), None)]).await
 }
 
-/// Why nothing is published.
-async fn why(service: Service, Topic(topic): Topic) -> AdminResult<Json<Why>> {
-    Ok(Json(targets::load(&service, &topic).await?.why(None).await?))
+async fn timeline(service: Service, Topic(topic): Topic) -> AdminResult<Json<Timeline>> {
+    Ok(Json(targets::load(&service, &topic).await?.timeline().await?))
 }
 
 async fn truncate(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
@@ -187,14 +186,17 @@ async fn compaction_status(service: Service, Topic(topic): Topic) -> AdminResult
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
     if service.store.partitions(&topic).await?.is_some() {
         return Err(AdminError::precondition(format!(
-            "topic {topic} is partitioned; delete it by its …/partitions path"
+            "topic {topic} is partitioned; use delete-partitioned-topic (…/partitions)"
         )));
     }
     service.delete_topic(&topic, params.flag("force")).await?;
     Ok(NoContent)
 }
 
-async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<TopicStats>> {
+async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Response> {
+    if service.topics.get(&topic).is_none() && service.store.partitions(&topic).await?.is_some() {
+        return Ok(partitions::stats(service, Topic(topic), params).await.into_response());
+    }
     let mut stats = targets::load(&service, &topic).await?.measured_stats().await?;
     if params.flag("excludePublishers") {
         stats.publishers.clear();
@@ -204,7 +206,7 @@ async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminRe
             subscription.consumers.clear();
         }
     }
-    Ok(Json(stats))
+    Ok(Json(stats).into_response())
 }
 
 /// With `metadata=true` also on which bookies each ledger lies.

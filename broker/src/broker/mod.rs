@@ -4,6 +4,7 @@
 //! of a front's commands or requests.
 
 mod budgets;
+mod census;
 mod connections;
 mod deletion;
 mod entry_store;
@@ -11,6 +12,7 @@ mod listings;
 mod lookups;
 mod non_persistent;
 pub mod peers;
+mod searches;
 pub(crate) mod unloaded;
 
 use std::collections::BTreeMap;
@@ -25,11 +27,13 @@ use magnetar_common::net::tls::TlsClient;
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
 
+pub(crate) use census::Census;
 pub use connections::{Connection, Connections};
 pub(crate) use deletion::delete_unused;
 pub(crate) use entry_store::EntryStore;
 pub(crate) use listings::ListError;
 pub(crate) use non_persistent::THIS_BROKER;
+pub(crate) use searches::TooManySearches;
 pub(crate) use unloaded::Figures;
 pub use unloaded::Unloaded;
 
@@ -66,6 +70,10 @@ pub struct BrokerService {
     pub connections: Connections,
     lookups: lookups::Lookups,
     listings: listings::Listings,
+    pub(crate) searches: searches::Searches,
+    census: census::Last,
+    /// For questions to bookies about themselves.
+    pub(crate) ledgers: Option<magnetar_ledger::Client>,
     /// For the leader: which broker has which part of resource groups' rates.
     shares: Mutex<Shares>,
     /// Bytes of messages received and not yet durable, over all topics without a rate.
@@ -105,6 +113,9 @@ impl BrokerService {
                 credentials: config.peer_credentials.clone(),
             },
             listings: Default::default(),
+            searches: Default::default(),
+            census: Default::default(),
+            ledgers: None,
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock)),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),
             unloaded: Arc::default(),

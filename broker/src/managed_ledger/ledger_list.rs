@@ -129,6 +129,35 @@ impl LedgerList {
         (before.unwrap_or(self.began_ms), self.get(id).and_then(closed))
     }
 
+    /// About when an entry was stored, as if those of its ledger had come at an even pace. `None`: the ledger's times are unknown.
+    pub fn estimated_time_ms(&self, position: Position, now_ms: u64) -> Option<u64> {
+        let (began, closed) = self.span(position.ledger_id);
+        if began == 0 {
+            return closed;
+        }
+        let part = position.entry_id.0 as f64 / self.confirmed_count(position.ledger_id).max(1) as f64;
+        Some(began + (closed.unwrap_or(now_ms).saturating_sub(began) as f64 * part) as u64)
+    }
+
+    /// The confirmed entry that has so many before it.
+    pub fn nth(&self, mut before: u64) -> Option<Position> {
+        for (id, _) in self.iter() {
+            match before.checked_sub(self.confirmed_count(id)) {
+                Some(rest) => before = rest,
+                None => return Some(Position::new(id, EntryId(before))),
+            }
+        }
+        None
+    }
+
+    fn confirmed_count(&self, id: LedgerId) -> u64 {
+        match self.last_confirmed() {
+            Some(last) if last.ledger_id == id => last.entry_id.0 + 1,
+            Some(last) if last.ledger_id > id => self.get(id).and_then(LedgerInfo::entries).unwrap_or(0),
+            _ => 0,
+        }
+    }
+
     /// Whether a ledger of this id can follow: ids, and with them positions, only ever grow.
     pub fn may_follow(&self, id: LedgerId) -> bool {
         let last = self.ledgers.keys().next_back().copied();

@@ -1,6 +1,7 @@
 //! Every metric of the broker: name, help, labels.
 
 use crate::broker::{BrokerService, Figures};
+use crate::survey::Usage;
 use crate::topic::TopicStats;
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -37,6 +38,14 @@ struct SubscriptionLabels {
 }
 
 impl TopicLabels {
+    fn new(cluster: &str, topic: &TopicName) -> Self {
+        TopicLabels {
+            cluster: cluster.to_owned(),
+            namespace: topic.namespace().to_string(),
+            topic: topic.to_string(),
+        }
+    }
+
     fn subscription(&self, name: &str) -> SubscriptionLabels {
         SubscriptionLabels {
             cluster: self.cluster.clone(),
@@ -81,6 +90,16 @@ families! {
     connections_created: Family<ClusterLabels, Gauge> = "pulsar_connection_created_total_count", "Client connections accepted";
     publish_buffer: Family<ClusterLabels, Gauge> = "magnetar_publish_buffer_bytes", "Bytes of messages received and not yet durable";
     loaded: Family<ClusterLabels, Gauge> = "pulsar_broker_topics_count", "Topics in memory";
+    owned: Family<ClusterLabels, Gauge> = "magnetar_broker_owned_topics", "Topics, in memory or not";
+    all_storage: Family<ClusterLabels, Gauge> = "pulsar_broker_storage_size", "Bytes in ledgers, one copy";
+    all_backlog: Family<ClusterLabels, Gauge> = "pulsar_broker_msg_backlog", "Entries not acknowledged";
+    all_producers: Family<ClusterLabels, Gauge> = "pulsar_broker_producers_count", "Connected producers";
+    all_consumers: Family<ClusterLabels, Gauge> = "pulsar_broker_consumers_count", "Connected consumers";
+    all_rate_in: Family<ClusterLabels, Rate> = "pulsar_broker_rate_in", "Messages published per second";
+    all_rate_out: Family<ClusterLabels, Rate> = "pulsar_broker_rate_out", "Messages delivered per second";
+    throttled: Family<ClusterLabels, Gauge> = "magnetar_broker_throttled_topics", "Topics that wait for a rate";
+    over_quota: Family<ClusterLabels, Gauge> = "magnetar_broker_topics_over_quota", "Topics whose backlog keeps producers out";
+    backlog_age: Topics = "pulsar_storage_backlog_age_seconds", "Age of the oldest entry not acknowledged, about";
     topics: Family<NamespaceLabels, Gauge> = "pulsar_topics_count", "Topics in memory of a namespace";
     subscriptions: Topics = "pulsar_subscriptions_count", "Subscriptions";
     producers: Topics = "pulsar_producers_count", "Connected producers";
@@ -118,18 +137,43 @@ fn count(length: usize) -> i64 {
 }
 
 impl Families {
-    pub(super) fn broker(&self, service: &BrokerService, topics: usize) {
+    pub(super) fn broker(&self, service: &BrokerService, topics: usize, total: &Usage) {
         let labels = ClusterLabels { cluster: service.config.cluster.clone() };
         self.connections.get_or_create(&labels).set(count(service.connections.count()));
         self.connections_created.get_or_create(&labels).set(number(service.connections.accepted()));
         self.publish_buffer.get_or_create(&labels).set(count(service.publish_budget.used()));
         self.loaded.get_or_create(&labels).set(count(topics));
+        self.owned.get_or_create(&labels).set(number(total.topics));
+        self.all_storage.get_or_create(&labels).set(number(total.storage_size));
+        self.all_backlog.get_or_create(&labels).set(number(total.msg_backlog));
+        self.all_producers.get_or_create(&labels).set(number(total.producers));
+        self.all_consumers.get_or_create(&labels).set(number(total.consumers));
+        self.all_rate_in.get_or_create(&labels).set(total.msg_rate_in);
+        self.all_rate_out.get_or_create(&labels).set(total.msg_rate_out);
+        self.throttled.get_or_create(&labels).set(number(total.throttled));
+        self.over_quota.get_or_create(&labels).set(number(total.over_quota));
+    }
+
+    pub(super) fn age(&self, cluster: &str, topic: &TopicName, usage: &Usage) {
+        self.backlog_age
+            .get_or_create(&TopicLabels::new(cluster, topic))
+            .set(number(usage.backlog_age_seconds));
+    }
+
+    /// A topic of the summary: without its subscriptions.
+    pub(super) fn summarized(&self, cluster: &str, topic: &TopicName, usage: &Usage) {
+        let labels = TopicLabels::new(cluster, topic);
+        self.storage.get_or_create(&labels).set(number(usage.storage_size));
+        self.backlog.get_or_create(&labels).set(number(usage.msg_backlog));
+        self.consumers.get_or_create(&labels).set(number(usage.consumers));
+        self.rate_in.get_or_create(&labels).set(usage.msg_rate_in);
+        self.rate_out.get_or_create(&labels).set(usage.msg_rate_out);
+        self.age(cluster, topic, usage);
     }
 
     /// A topic that is not in memory.
     pub(super) fn unloaded(&self, cluster: &str, topic: &TopicName, figures: &Figures) {
-        let (cluster, namespace) = (cluster.to_owned(), topic.namespace().to_string());
-        let labels = TopicLabels { cluster, namespace, topic: topic.to_string() };
+        let labels = TopicLabels::new(cluster, topic);
         self.subscriptions.get_or_create(&labels).set(count(figures.subscriptions.len()));
         self.storage.get_or_create(&labels).set(number(figures.storage_bytes));
         self.storage_logical.get_or_create(&labels).set(number(figures.storage_bytes));

@@ -12,7 +12,7 @@ pub enum StoreError {
     /// It, or what it belongs to, does not exist.
     #[error("{0} does not exist")]
     NotFound(String),
-    #[error("{0} exists already")]
+    #[error("{0} exists already; use it, or choose another name")]
     Exists(String),
     /// Something still lives below it.
     #[error("{0} is not empty; delete what is in it first")]

@@ -147,6 +147,15 @@ impl TopicRegistry {
         live.collect()
     }
 
+    /// The same without a list. Loads wait meanwhile.
+    pub(crate) fn each_loaded(&self, mut visit: impl FnMut(&TopicName, &Handle)) {
+        for (topic, slot) in &self.slots().topics {
+            if let Slot::Loaded(handle) = slot {
+                visit(topic, handle);
+            }
+        }
+    }
+
     /// The topics that have left memory since the last call. Those that ended by themselves count after [`Self::sweep`].
     pub(crate) fn take_departed(&self) -> HashSet<TopicName> {
         std::mem::take(&mut self.slots().departed)

@@ -267,7 +267,9 @@ impl NamespaceStore {
     pub async fn check_clusters(&self, names: &[String]) -> Result<(), StoreError> {
         for name in names {
             if !self.records.exists(&layout::cluster(name)).await? {
-                return Err(StoreError::Invalid(format!("cluster {name} does not exist; create it first")));
+                return Err(StoreError::Invalid(format!(
+                    "cluster {name} does not exist; create it first, or use one of `clusters list`"
+                )));
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ pub(super) fn halves(schema: &api::Schema) -> Option<[api::Schema; 2]> {
 }
 
 /// A length that is not positive stands for a half without schema.
-fn take(data: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn take(data: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = data.split_first_chunk::<4>()?;
     let length = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0);
     rest.split_at_checked(length)

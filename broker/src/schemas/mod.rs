@@ -1,15 +1,19 @@
-//! Schema compatibility: whether a schema may follow the ones a topic has.
+//! Schemas: whether one may follow those that a topic has, and payloads as text.
 //!
 //! Called by the schema registry before it stores a version, and by the admin API. It must never know of
 //! topics, versions or storage: schemas and a strategy come in, a verdict with its reason comes out.
 
 mod avro;
+mod codec;
 mod compatibility;
 mod key_value;
 mod protobuf;
+mod protobuf_json;
 mod same;
 mod strategy;
 
+pub(crate) use codec::Codec;
+pub use codec::Format;
 pub use compatibility::{Incompatible, check, check_consumer, is_of_bytes};
 pub use same::version_of;
 pub use strategy::{Rule, Strategy};

@@ -17,14 +17,7 @@ pub(super) struct Schema {
 impl Schema {
     /// Reads Pulsar's JSON around a base64 `FileDescriptorSet`.
     pub(super) fn parse(data: &[u8]) -> Result<Schema, String> {
-        let json: Value = serde_json::from_slice(data).map_err(|error| format!("not JSON: {error}"))?;
-        let text = |name: &str| {
-            json.get(name).and_then(Value::as_str).ok_or_else(|| format!("\"{name}\" is missing"))
-        };
-        let root = text("rootMessageTypeName")?.to_owned();
-        let set =
-            decode_base64(text("fileDescriptorSet")?.as_bytes()).ok_or("the descriptors are no base64")?;
-        let set = FileDescriptorSet::decode(set).map_err(|error| format!("the descriptors: {error}"))?;
+        let (root, set) = descriptors(data)?;
         let mut messages = BTreeMap::new();
         for file in set.file {
             collect(file.package.as_deref().unwrap_or_default(), file.message_type, &mut messages);
@@ -34,6 +27,17 @@ impl Schema {
             false => Err(format!("message {root} is not among the descriptors")),
         }
     }
+}
+
+/// The name of the root message, and the files.
+pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), String> {
+    let json: Value = serde_json::from_slice(data).map_err(|error| format!("not JSON: {error}"))?;
+    let text =
+        |name: &str| json.get(name).and_then(Value::as_str).ok_or_else(|| format!("\"{name}\" is missing"));
+    let root = text("rootMessageTypeName")?.to_owned();
+    let set = decode_base64(text("fileDescriptorSet")?.as_bytes()).ok_or("the descriptors are no base64")?;
+    let set = FileDescriptorSet::decode(set).map_err(|error| format!("the descriptors: {error}"))?;
+    Ok((root, set))
 }
 
 fn collect(scope: &str, messages: Vec<DescriptorProto>, into: &mut BTreeMap<String, DescriptorProto>) {

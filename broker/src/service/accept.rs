@@ -13,6 +13,7 @@ use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 
 use super::BrokerService;
 use super::ports::Port;
+use super::wrong_port::{self, Served};
 use crate::protocol::{self, Groups, SlowClients};
 
 /// After a failed accept, so that a lasting cause does not take a whole core.
@@ -94,6 +95,12 @@ impl Acceptor {
 
     async fn open(self: Arc<Self>, stream: Stream, tls: Option<Arc<TlsServer>>, place: GateGuard) {
         let (deadline, plain) = (self.deadline(), Link::plain(&stream.peer));
+        let served = Served { is_http: matches!(self.front, Front::Http(_)), is_tls: tls.is_some() };
+        let checked = tokio::select! {
+            checked = wrong_port::check(stream, served, &self.service.advertised) => checked,
+            () = self.stop.given() => None,
+        };
+        let Some(stream) = checked else { return };
         let opened = match tls {
             Some(tls) => self.handshake(&plain.peer, Box::pin(tls.accept_link(stream))).await,
             None => Some((stream, plain)),

@@ -12,6 +12,7 @@ mod ports;
 mod start;
 #[cfg(test)]
 mod tests;
+mod wrong_port;
 
 pub use start::{Broker, StartError};
 

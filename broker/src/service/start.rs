@@ -113,12 +113,21 @@ impl Broker {
         let (unused, reported) = mpsc::unbounded_channel();
         let groups = Arc::<ResourceGroups>::default();
         let held = Arc::clone(&groups);
-        let loader =
-            loader(&config, &metadata, source, ledgers, &environment, &advertised, shared, held, unused)
-                .await?;
+        let loader = loader(
+            &config,
+            &metadata,
+            source,
+            ledgers.clone(),
+            &environment,
+            &advertised,
+            shared,
+            held,
+            unused,
+        )
+        .await?;
         let cluster = join(&config, &metadata, &environment, &advertised).await?;
         let name = config.cluster.clone();
-        let service = BrokerService::new(
+        let mut service = BrokerService::new(
             config,
             metadata,
             policies,
@@ -129,6 +138,7 @@ impl Broker {
             authenticator,
             peer_tls,
         );
+        service.ledgers = Some(ledgers);
         let service = Arc::new(service);
         entries.belongs_to(&service);
         let following = follow_policies(
@@ -143,7 +153,7 @@ impl Broker {
         let binary = Front::Binary(Default::default(), Arc::default());
         let binary =
             Acceptor::new(&service, binary, &stop_accepting, &connections).run(ports.binary, ports.quic);
-        let http = Front::Http(crate::admin::router(Arc::clone(&service)));
+        let http = Front::Http(crate::console::beside(crate::admin::router(Arc::clone(&service))));
         let http = Acceptor::new(&service, http, &stop_accepting, &http_connections).run(ports.http, None);
         let accepting = [tokio::spawn(binary), tokio::spawn(http)];
         if let Some(idle) = service.config.idle_topics {

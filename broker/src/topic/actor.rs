@@ -10,6 +10,7 @@ use super::closing::Ending;
 use super::compaction::{self, Compacted, Compaction};
 use super::error::TopicError;
 use super::event::Event;
+use super::gauges::Meter;
 use super::mailbox::{Mailbox, Message};
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
 use super::request::{AddProducer, Name, ProducerReady, SeekTarget, Subscribe};
@@ -30,6 +31,7 @@ pub(crate) struct Topic {
     /// `None`: it never was, and no policy asks for it.
     pub(super) compaction: Option<Box<Compaction>>,
     pub(super) upkeep: Upkeep,
+    pub(super) meter: Meter,
     pub(super) loaded_ms: u64,
 }
 
@@ -40,6 +42,8 @@ pub(super) async fn run(
     mut reported: mpsc::UnboundedReceiver<Event>,
 ) {
     let mut timer = Timer::new(topic.base.env.environment.clock.clone());
+    // Of its own: the other one would be set anew for it after each write of a cursor.
+    let mut gauges_due = Timer::new(topic.base.env.environment.clock.clone());
     // Grows with what waits: most topics never have more than a few requests at once.
     let mut batch = Vec::new();
     let mut is_flooded = false;
@@ -49,6 +53,7 @@ pub(super) async fn run(
             tokio::task::yield_now().await;
         }
         timer.set(topic.deadline());
+        gauges_due.set(topic.meter.deadline());
         tokio::select! {
             event = topic.base.log.next() => topic.on_ledger(event),
             Some(event) = reported.recv() => topic.on_event(event).await,
@@ -57,6 +62,7 @@ pub(super) async fn run(
                 is_flooded = taken.is_flooded;
             }
             () = timer.expired() => topic.on_timer(),
+            () = gauges_due.expired() => { topic.write_gauges(None); }
         }
         let mut close = None;
         for message in batch.drain(..) {
@@ -75,6 +81,7 @@ pub(super) async fn run(
             }
         }
         topic.settle().await;
+        topic.watch_gauges();
         if close.is_some() {
             break close;
         }

@@ -9,10 +9,10 @@ use magnetar_proto::ids::Position;
 
 use super::actor::Topic;
 use super::compaction::{self, CompactionStatus};
-use super::delivery::{Backlog, Finder, peeked};
+use super::delivery::{Backlog, Finder, History, peeked};
 use super::error::TopicError;
 use super::handle::Handle;
-use super::request::{ConsumerKey, LastMessageId, PeekedEntry, SeekTarget, StartPosition};
+use super::request::{Acked, ConsumerKey, LastMessageId, PeekedEntry, SeekTarget, StartPosition};
 use super::stats::{ConsumerStats, InternalStats, TopicStats};
 use super::upkeep::{AtRest, measure};
 use super::why::Why;
@@ -62,10 +62,11 @@ impl Handle {
         let subscription = subscription.map(str::to_owned);
         self.look(move |topic| {
             topic.base.log.stored()?;
+            let breach = topic.upkeep.breach();
             let (subscriptions, cx) = topic.parts();
             match &subscription {
-                Some(name) => subscriptions.why(name, &cx),
-                None => topic.publishing.why(&topic.base, topic.upkeep.breach()),
+                Some(name) => subscriptions.why(name, &cx, breach),
+                None => topic.publishing.why(&topic.base, breach),
             }
         })
         .await
@@ -74,6 +75,12 @@ impl Handle {
     /// Has a ledger opened for appends, which the first producer would wait for.
     pub async fn prepare(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.base.log.make_writable().boxed()).await
+    }
+
+    /// What is stored now, or what of it a subscription has not acknowledged.
+    pub(crate) async fn history(&self, subscription: Option<&str>) -> Result<History, TopicError> {
+        let name = subscription.map(str::to_owned);
+        self.look(move |topic| topic.subscriptions.history(name.as_deref(), &topic.base)).await
     }
 
     /// The entry at a position; `None` if there is none.
@@ -216,9 +223,15 @@ impl Handle {
     /// Acknowledges these entries, wherever they are: delayed, at a consumer, or still to be read. Durable before it
     /// returns; an entry that is acknowledged already is fine. `Invalid`, and nothing is changed, if one does not exist.
     pub async fn skip_ids(&self, subscription: &str, ids: Vec<Position>) -> Result<(), TopicError> {
+        let whole = |position| Acked { position, remaining: Vec::new(), batch_size: None };
+        self.skip_messages(subscription, ids.into_iter().map(whole).collect()).await
+    }
+
+    /// The same, also for parts of batches.
+    pub(crate) async fn skip_messages(&self, subscription: &str, ids: Vec<Acked>) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
-            async move { topic.subscriptions.skip_ids(&name, &ids, &mut topic.base).await }.boxed()
+            async move { topic.subscriptions.skip_ids(&name, ids, &mut topic.base).await }.boxed()
         })
         .await
     }
@@ -320,7 +333,9 @@ impl Topic {
             };
         }
         if !force && self.subscriptions.has_consumers(&name) {
-            return Err(TopicError::InUse(format!("subscription '{name}' has consumers connected")));
+            return Err(TopicError::InUse(format!(
+                "subscription '{name}' has consumers connected; close them, or use --force"
+            )));
         }
         self.subscriptions.delete(&name, &mut self.base).await
     }

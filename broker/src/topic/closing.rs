@@ -50,9 +50,10 @@ impl Topic {
         let is_used = self.publishing.is_used() || self.subscriptions.is_used();
         let (upkeep, rooms) = self.rooms();
         let refusal = match reason {
-            CloseReason::Unused | CloseReason::Delete { force: false } if is_used => {
-                Err(TopicError::InUse("topic has producers or consumers connected".into()))
-            }
+            CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
+                "topic has producers or consumers connected; `stats` shows them: close them, or use --force"
+                    .into(),
+            )),
             CloseReason::Inactive { before } => upkeep.may_go(before, &rooms),
             _ => Ok(()),
         };

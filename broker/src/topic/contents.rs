@@ -28,3 +28,27 @@ pub(crate) fn messages(
     let plain = inflate(compression, payload, metadata.uncompressed_size())?;
     batch::decode(plain, count).collect::<Result<_, _>>().ok()
 }
+
+/// The metadata of a batch's message that is sent by itself, uncompressed.
+pub(crate) fn alone(
+    batch: &MessageMetadata,
+    single: SingleMessageMetadata,
+    payload: &Bytes,
+) -> MessageMetadata {
+    MessageMetadata {
+        sequence_id: single.sequence_id.unwrap_or(batch.sequence_id),
+        highest_sequence_id: None,
+        properties: single.properties,
+        partition_key: single.partition_key,
+        partition_key_b64_encoded: single.partition_key_b64_encoded,
+        ordering_key: single.ordering_key,
+        event_time: single.event_time,
+        null_value: single.null_value,
+        null_partition_key: single.null_partition_key,
+        num_messages_in_batch: None,
+        compression: Some(CompressionType::None as i32),
+        uncompressed_size: u32::try_from(payload.len()).ok(),
+        compacted_batch_indexes: Vec::new(),
+        ..batch.clone()
+    }
+}

@@ -26,14 +26,14 @@ pub enum TopicError {
     #[error("{0}")]
     NotReady(String),
     /// The topic was terminated: nothing can be published any more.
-    #[error("topic is terminated")]
+    #[error("topic is terminated: it takes no message ever again; use another topic")]
     Terminated,
     #[error("topic not found")]
     NotFound,
     #[error("subscription '{0}' not found")]
     SubscriptionNotFound(String),
     /// Creating something that is there already.
-    #[error("{0} exists already")]
+    #[error("{0} exists already; use it, or choose another name")]
     Exists(String),
     #[error("consumer not found")]
     ConsumerNotFound,

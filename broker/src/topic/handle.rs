@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -12,6 +13,7 @@ use super::actor::Topic;
 use super::client::ConnectionId;
 use super::departed::Departed;
 use super::error::TopicError;
+use super::gauges::{Gauges, Label};
 use super::mailbox::{LetIn, Message, Reply, Request, Sender};
 use super::request::{
     Acks, AddProducer, CloseReason, ConsumerKey, ProducerKey, ProducerReady, Publish, Subscribe,
@@ -28,25 +30,34 @@ use crate::policies::TopicPolicies;
 /// also for ids it knows; for a key that lives here the answer is success again.
 #[derive(Clone)]
 pub struct Handle {
-    name: Arc<str>,
+    label: Arc<Label>,
     mailbox: Sender,
 }
 
 impl Handle {
-    pub(crate) fn new(name: Arc<str>, mailbox: Sender) -> Self {
-        Handle { name, mailbox }
+    pub(super) fn new(label: Arc<Label>, mailbox: Sender) -> Self {
+        Handle { label, mailbox }
     }
 
     /// Of a topic whose task never runs; dropping the mailbox is its end.
     #[cfg(test)]
     pub(crate) fn of_nobody(name: &str) -> (Self, super::mailbox::Mailbox) {
         let (sender, mailbox) = super::mailbox::mailbox();
-        (Handle::new(name.into(), sender), mailbox)
+        (Handle::new(Label::new(name.into()), sender), mailbox)
     }
 
     /// Full name of the topic.
     pub fn name(&self) -> &str {
-        &self.name
+        &self.label.name
+    }
+
+    /// As the topic wrote them last, and whether [`Self::gauges`] may tell newer ones. Does not wake it.
+    pub(crate) fn last_gauges(&self, now: Duration) -> (Gauges, bool) {
+        self.label.read(now)
+    }
+
+    pub(crate) async fn gauges(&self) -> Result<Gauges, TopicError> {
+        self.look(|topic| Ok(topic.write_gauges(topic.meter.deadline()))).await
     }
 
     /// The topic's task has ended, or is about to: load the topic anew.

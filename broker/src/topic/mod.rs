@@ -18,6 +18,7 @@ mod delivery;
 mod departed;
 mod error;
 mod event;
+mod gauges;
 mod handle;
 mod in_process;
 mod log;
@@ -32,6 +33,7 @@ mod stats;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod timer;
 pub(crate) mod timestamp;
 mod upkeep;
@@ -42,9 +44,12 @@ pub use client::{
 };
 pub use compaction::{CompactionState, CompactionStatus};
 pub(crate) use compression::inflate;
+pub(crate) use contents::{alone, open as open_entry};
+pub(crate) use delivery::History;
 pub use delivery::{Backlog, Entry, TailBudget};
 pub use departed::Departed;
 pub use error::{Holder, TopicError};
+pub(crate) use gauges::Gauges;
 pub use handle::Handle;
 pub use in_process::{InProcess, Told};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open};
@@ -59,7 +64,9 @@ pub use stats::{
     CompactionStats, ConsumerStats, CursorInternalStats, InternalStats, LedgerInternalStats, PublisherStats,
     SubscriptionStats, TopicStats,
 };
+pub(crate) use subscription::dead_letter_notes;
 pub use subscription::{AckWaiter, Returned, StoreElsewhere, returned};
+pub(crate) use timeline::Timeline;
 pub use upkeep::AtRest;
 pub(crate) use upkeep::READERS_BACK;
 pub use why::Why;

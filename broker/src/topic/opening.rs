@@ -14,6 +14,7 @@ use super::compaction;
 use super::delivery::{TailBudget, TailCache};
 use super::error::TopicError;
 use super::event::Events;
+use super::gauges::{Label, Meter};
 use super::handle::Handle;
 use super::log::Log;
 use super::mailbox::mailbox;
@@ -132,7 +133,9 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
         quorums: env.config.quorums,
         env,
     };
+    let label = Label::new(base.name.clone());
     let mut topic = Topic {
+        meter: Meter::new(Arc::clone(&label)),
         publishing: Publishing::new(&base, mailbox.gate()),
         subscriptions: Subscriptions::new(&base),
         compaction: None,
@@ -142,7 +145,8 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
     };
     topic.set_policies(policies);
     topic.recover(cursors, was_closed).await?;
-    let handle = Handle::new(topic.base.name.clone(), sender);
+    topic.write_gauges(None);
+    let handle = Handle::new(label, sender);
     ENDED.worked();
     tokio::spawn(run(topic, mailbox, reported));
     Ok(handle)

@@ -1,4 +1,4 @@
-//! A topic's one timer.
+//! A timer of a topic.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! Why nothing is delivered, or published: one sentence, and the evidence for it.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// `GET …/why`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Why {
     /// Nothing stands in the way at this moment.
@@ -27,4 +27,10 @@ pub(super) fn flowing(because: impl Into<String>) -> Reason {
 
 pub(super) fn stands(because: impl Into<String>) -> Reason {
     Reason { flowing: false, because: because.into() }
+}
+
+/// Reasons that yield to those of other partitions.
+impl Why {
+    pub(crate) const NO_PRODUCER: &str = "no producer is connected";
+    pub(crate) const LATE: &str = "a new subscription starts at the newest message";
 }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use magnetar_common::topic_name::TopicName;
 
 use super::stored_topic::Due;
-use crate::topic::TopicStats;
+use crate::topic::{Gauges, TopicStats};
 
 /// Topics and subscriptions whose figures are kept: some tens of MB. What is beyond is looked after all the same, and is in the
 /// metrics only while it is in memory.
@@ -18,6 +18,8 @@ pub(crate) struct Figures {
     pub(crate) storage_bytes: u64,
     /// Of the slowest subscription, about.
     pub(crate) backlog_bytes: u64,
+    /// About when the oldest entry of a backlog was stored, in ms since 1970; 0 if there is none or it is not known.
+    pub(crate) oldest_ms: u64,
     pub(crate) subscriptions: Box<[SubscriptionFigures]>,
 }
 
@@ -41,7 +43,18 @@ impl Figures {
         Figures {
             storage_bytes: stats.storage_size,
             backlog_bytes: stats.backlog_size,
+            oldest_ms: stats.earliest_msg_publish_time_in_backlogs,
             subscriptions: durable.map(of).collect(),
+        }
+    }
+
+    pub(crate) fn gauges(&self) -> Gauges {
+        Gauges {
+            storage_bytes: self.storage_bytes,
+            backlog: self.subscriptions.iter().map(|subscription| subscription.backlog).sum(),
+            oldest_ms: self.oldest_ms,
+            subscriptions: self.subscriptions.len() as u32,
+            ..Gauges::default()
         }
     }
 
@@ -119,6 +132,11 @@ impl Unloaded {
         let all =
             known.topics.iter().filter_map(|(name, topic)| Some((name.clone(), topic.figures.clone()?)));
         all.collect()
+    }
+
+    /// Every topic, with its figures if they are known.
+    pub(crate) fn each(&self, mut visit: impl FnMut(&TopicName, Option<&Figures>)) {
+        self.known().topics.iter().for_each(|(name, topic)| visit(name, topic.figures.as_ref()));
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

@@ -73,7 +73,10 @@ impl StoredTopic {
             name: name.into(),
             backlog: list.count_after(cursor.mark_delete()).saturating_sub(cursor.individually_acked()),
         };
+        let oldest =
+            self.slowest_subscription().map(|mark| list.next_after(mark)).filter(|first| list.holds(*first));
         self.is_clear().then(|| Figures {
+            oldest_ms: oldest.and_then(|first| list.estimated_time_ms(first, 0)).unwrap_or(0),
             storage_bytes: self.ledgers.size_bytes(),
             backlog_bytes: self.slowest_subscription().map_or(0, |mark| self.ledgers.bytes_after(mark)),
             subscriptions: self.subscriptions().map(of).collect(),

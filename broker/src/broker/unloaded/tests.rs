@@ -47,7 +47,7 @@ async fn records_tell_backlogs_and_what_is_due_without_opening_anything() {
     subscribe(&cluster, "behind", positions[9]).await;
     let stored = look(&cluster).await;
     let backlog = |name: &str, backlog| SubscriptionFigures { name: name.into(), backlog };
-    let Figures { storage_bytes, backlog_bytes, subscriptions } = stored.figures().expect("figures");
+    let Figures { storage_bytes, backlog_bytes, subscriptions, .. } = stored.figures().expect("figures");
     assert_eq!(*subscriptions, [backlog("ahead", 2), backlog("behind", 20)]);
     assert!(backlog_bytes > 0 && backlog_bytes < storage_bytes);
 

@@ -1,13 +1,18 @@
 //! Avro: parses schemas, and checks by Avro's rules of schema resolution whether one reads what another has
-//! written.
+//! written. Also turns values into plain JSON and back: bytes are hex, and a union of more than null and one type
+//! names its branch, as in `{"double": 1.5}`.
 //!
 //! Not by the crate `apache-avro` (0.23): it refuses records of different names, and a type that one schema
 //! defines where the other refers to it by name. Pulsar accepts both.
 
+mod from_json;
 mod normal;
 mod parse;
 mod resolve;
+mod to_json;
 
+pub(super) use from_json::from_json;
 pub(super) use normal::normal;
 pub(super) use parse::Schema;
 pub(super) use resolve::can_read;
+pub(super) use to_json::to_json;

@@ -62,9 +62,16 @@ pub(super) enum Type {
     Array(Id),
     Map(Id),
     Union(Vec<Id>),
-    Enum(Names),
-    Fixed { names: Names, size: u64 },
-    Record { names: Names, fields: Vec<Field> },
+    /// With its symbols.
+    Enum(Names, Vec<String>),
+    Fixed {
+        names: Names,
+        size: u64,
+    },
+    Record {
+        names: Names,
+        fields: Vec<Field>,
+    },
 }
 
 /// A parsed schema.
@@ -81,6 +88,28 @@ impl Schema {
         let mut parser = Parser::default();
         let root = parser.parse(&json, "")?;
         Ok(Schema { types: parser.types, root })
+    }
+
+    /// Whether a value does not show which branch of this union it is of.
+    pub(super) fn is_ambiguous(&self, branches: &[Id]) -> bool {
+        branches.len() > 2 || branches.iter().filter(|branch| !self.is_null(**branch)).count() > 1
+    }
+
+    pub(super) fn is_null(&self, id: Id) -> bool {
+        matches!(self.get(id), Type::Primitive(Primitive::Null))
+    }
+
+    /// As Avro's JSON encoding names a branch of a union.
+    pub(super) fn name(&self, id: Id) -> String {
+        match self.get(id) {
+            Type::Primitive(primitive) => format!("{primitive:?}").to_lowercase(),
+            Type::Array(_) => "array".into(),
+            Type::Map(_) => "map".into(),
+            Type::Union(_) => "union".into(),
+            Type::Enum(names, _) | Type::Fixed { names, .. } | Type::Record { names, .. } => {
+                names.full.clone()
+            }
+        }
     }
 
     pub(super) fn get(&self, id: Id) -> &Type {
@@ -141,8 +170,8 @@ impl Parser {
                 self.push(Type::Map(values))
             }
             "enum" => {
-                member(object, "symbols")?;
-                self.define(Type::Enum(names(object, namespace)?))
+                let symbols = strings(member(object, "symbols")?);
+                self.define(Type::Enum(names(object, namespace)?, symbols))
             }
             "fixed" => {
                 let names = names(object, namespace)?;
@@ -156,7 +185,7 @@ impl Parser {
     }
 
     fn define(&mut self, of: Type) -> Result<Id, String> {
-        let (Type::Enum(names) | Type::Fixed { names, .. } | Type::Record { names, .. }) = &of else {
+        let (Type::Enum(names, _) | Type::Fixed { names, .. } | Type::Record { names, .. }) = &of else {
             return self.push(of);
         };
         let full = names.full.clone();

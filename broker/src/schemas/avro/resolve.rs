@@ -55,7 +55,7 @@ impl Resolution<'_> {
                 self.check(*read, *written).map_err(|reason| format!("values: {reason}"))
             }
             // Symbols do not count: one that the reader lacks matters to the values that have it, not to the schema.
-            (Type::Enum(read), Type::Enum(written)) => same_name(read, written),
+            (Type::Enum(read, _), Type::Enum(written, _)) => same_name(read, written),
             (Type::Fixed { names: read, size }, Type::Fixed { names: written, size: other }) => {
                 same_name(read, written)?;
                 match size == other {
@@ -106,7 +106,7 @@ fn promotes(written: Primitive, read: Primitive) -> bool {
 
 fn names(of: &Type) -> Option<&Names> {
     match of {
-        Type::Enum(names) | Type::Fixed { names, .. } | Type::Record { names, .. } => Some(names),
+        Type::Enum(names, _) | Type::Fixed { names, .. } | Type::Record { names, .. } => Some(names),
         _ => None,
     }
 }
@@ -117,7 +117,7 @@ fn name(of: &Type) -> String {
         Type::Array(_) => "an array".into(),
         Type::Map(_) => "a map".into(),
         Type::Union(_) => "a union".into(),
-        Type::Enum(names) => format!("enum {}", names.full),
+        Type::Enum(names, _) => format!("enum {}", names.full),
         Type::Fixed { names, .. } => format!("fixed {}", names.full),
         Type::Record { names, .. } => format!("record {}", names.full),
     }

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod finder;
+mod history;
 mod reads;
 mod runs;
 mod tail_cache;
@@ -9,6 +10,7 @@ mod tail_cache;
 pub use backlog::Backlog;
 pub(super) use backlog::peeked;
 pub(super) use finder::Finder;
+pub(crate) use history::History;
 pub(super) use reads::{Ahead, Entries, ReadDone, Reads, Source, after, parse, with_checksum};
 pub(super) use runs::{Piece, Runs, Wanted};
 pub use tail_cache::{Entry, TailBudget};

@@ -22,6 +22,7 @@ use super::base::Base;
 use super::client::ConnectionId;
 use super::departed::Leaving;
 use super::error::TopicError;
+use super::gauges::Sample;
 use super::mailbox::Gate;
 use super::rates::{Counter, Shared, Throttle};
 use super::request::Publish;
@@ -123,6 +124,12 @@ impl Publishing {
         stats.publishers = self.producers.iter_mut().map(|producer| publisher(producer, now)).collect();
     }
 
+    pub(super) fn sample(&self, sample: &mut Sample) {
+        sample.messages_in = self.incoming.messages;
+        sample.gauges.producers = self.producers.len() as u32;
+        sample.gauges.is_throttled |= self.waits_for_rate && !self.deferred.is_empty();
+    }
+
     /// Entries since the topic was loaded, and those on their way.
     pub(super) fn entries(&self) -> (u64, usize) {
         (self.entries_added, self.in_flight.len())
@@ -138,7 +145,7 @@ impl Publishing {
         } else if ml.lacks_bookies() {
             stands("no ledger can be opened to write to: too few bookies are writable")
         } else if self.producers.is_empty() {
-            stands("no producer is connected")
+            stands(Why::NO_PRODUCER)
         } else if self.throttle.is_limited() && deferred > 0 {
             stands(format!("{deferred} messages wait for the publish rate of the policies"))
         } else if deferred > 0 {

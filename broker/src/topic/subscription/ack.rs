@@ -89,7 +89,7 @@ impl Subscription {
     }
 
     /// Answers how many messages that acknowledged, as far as is known; `None` if it could not be kept.
-    fn ack_one(&mut self, acked: Acked, cx: &Context<'_>) -> Option<u32> {
+    pub(super) fn ack_one(&mut self, acked: Acked, cx: &Context<'_>) -> Option<u32> {
         let position = acked.position;
         if acked.remaining.is_empty() {
             return Some(u32::from(self.ack_entry(position, cx)));

@@ -7,9 +7,9 @@ use magnetar_proto::ids::Position;
 use super::Subscriptions;
 use super::state::Subscription;
 use crate::topic::base::Base;
-use crate::topic::delivery::{Backlog, Finder, peeked};
+use crate::topic::delivery::{Backlog, Finder, History, peeked};
 use crate::topic::error::TopicError;
-use crate::topic::request::PeekedEntry;
+use crate::topic::request::{Acked, PeekedEntry};
 
 impl Subscriptions {
     fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
@@ -77,21 +77,22 @@ impl Subscriptions {
         Ok(skipped)
     }
 
-    /// Acknowledges single entries, durably; nothing if one of them does not exist.
+    /// Acknowledges single entries or parts of them, durably; nothing if one of them does not exist.
     pub(crate) async fn skip_ids(
         &mut self,
         name: &str,
-        ids: &[Position],
+        ids: Vec<Acked>,
         base: &mut Base,
     ) -> Result<(), TopicError> {
         let list = base.log.stored()?.ledgers();
-        if let Some(missing) = ids.iter().find(|position| !list.holds(**position)) {
+        if let Some(missing) = ids.iter().map(|id| id.position).find(|position| !list.holds(*position)) {
             return Err(TopicError::Invalid(format!("there is no message {missing}: nothing is skipped")));
         }
         let subscription = self.find_mut(name)?;
-        {
-            let cx = base.context(None);
-            ids.iter().for_each(|position| _ = subscription.ack_entry(*position, &cx));
+        for id in ids {
+            let refused =
+                || TopicError::Invalid("too many batches are acknowledged in part; finish some first".into());
+            subscription.ack_one(id, &base.context(None)).ok_or_else(refused)?;
         }
         subscription.due = true;
         if let Some(durability) = &mut subscription.durability {
@@ -135,6 +136,13 @@ impl Subscriptions {
     pub(crate) fn backlog(&self, name: &str, base: &Base) -> Result<Box<Backlog>, TopicError> {
         let (subscription, ml) = (self.find(name)?, base.log.stored()?);
         Ok(Box::new(Backlog::new(ml.reader(), subscription.cursor.clone(), ml.ledgers().clone())))
+    }
+
+    /// With the cursor of a subscription, if one is named.
+    pub(crate) fn history(&self, name: Option<&str>, base: &Base) -> Result<History, TopicError> {
+        let ml = base.log.stored()?;
+        let cursor = name.map(|name| self.find(name).map(|found| found.cursor.clone())).transpose()?;
+        Ok(History::new(ml.reader(), ml.ledgers().clone(), cursor))
     }
 
     pub(crate) async fn peek(

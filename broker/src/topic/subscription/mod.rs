@@ -23,6 +23,7 @@ use hashbrown::HashMap;
 use magnetar_proto::ids::Position;
 
 pub(super) use dead_letter::Departed as DeadLetter;
+pub(crate) use dead_letter::notes as dead_letter_notes;
 pub use dead_letter::{Returned, StoreElsewhere, returned};
 pub use durability::AckWaiter;
 pub(super) use durability::{Durability, Stored};

@@ -17,7 +17,7 @@ use crate::cursor::Cursor;
 use crate::dispatch::{
     Action, ActiveRule, ConsumerId, Dispatcher, KeyShared, Shared, SingleActive, key_hash,
 };
-use crate::managed_ledger::LedgerList;
+use crate::managed_ledger::{LedgerList, MarkDelete};
 use crate::topic::base::Base;
 use crate::topic::delivery::Reads;
 use crate::topic::rates::{Allowance, Counter, Throttle};
@@ -34,6 +34,7 @@ pub(super) struct Counters {
     pub(super) dropped: Counter,
     pub(super) accepted: u64,
     pub(super) rejected: u64,
+    pub(super) dead_letters: u64,
     pub(super) last_expire_ms: u64,
     pub(super) last_flow_ms: u64,
     pub(super) last_consumed_ms: u64,
@@ -72,6 +73,8 @@ pub(super) struct Subscription {
     pub(super) forsaken_at: Option<Duration>,
     /// When it was made, or set to another place, since this topic was loaded; in ms since 1970.
     pub(super) set_at_ms: u64,
+    /// Its first mark-delete, if it was made since this topic was loaded.
+    pub(super) began_at: Option<MarkDelete>,
     /// An entry that only the compacted ledger still has was given out since the last rewind.
     pub(super) given_before_all: bool,
     /// Something happened after which dispatch may get further.

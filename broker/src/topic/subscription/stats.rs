@@ -1,5 +1,6 @@
 //! Subscriptions and consumers as the admin API shows them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,8 +13,10 @@ use crate::dispatch::{Dispatcher, Routing};
 use crate::managed_ledger::LedgerList;
 use crate::topic::base::Base;
 use crate::topic::error::TopicError;
+use crate::topic::gauges::Sample;
 use crate::topic::request::{ConsumerKey, Name};
 use crate::topic::stats::{ConsumerStats, CursorInternalStats, SubscriptionStats, TopicStats};
+use crate::topic::timeline::Lane;
 use crate::topic::timestamp::iso8601;
 
 /// Acknowledged ranges that internal stats spell out; their number tells of the others.
@@ -50,6 +53,33 @@ impl Subscriptions {
             stats.non_contiguous_deleted_messages_ranges += one.non_contiguous_deleted_messages_ranges;
             stats.subscriptions.insert(subscription.name.to_string(), one);
         }
+    }
+
+    pub(crate) fn sample(&self, sample: &mut Sample, list: &LedgerList) {
+        sample.gauges.subscriptions = self.by_name.len() as u32;
+        sample.gauges.consumers = self.consumers.len() as u32;
+        for subscription in self.by_name.values() {
+            sample.messages_out += subscription.counters.out.messages;
+            if let backlog @ 1.. = subscription.backlog(list) {
+                let first = list.next_after(subscription.cursor.mark_delete());
+                sample.oldest = Some(sample.oldest.map_or(first, |oldest| oldest.min(first)));
+                sample.gauges.backlog += backlog;
+                sample.gauges.is_throttled |= subscription.resumes_at.is_some();
+            }
+        }
+    }
+
+    /// Those with the largest backlogs.
+    pub(crate) fn lanes(&self, list: &LedgerList, most: usize) -> Vec<Lane> {
+        let mut all: Vec<_> = self.by_name.values().collect();
+        all.sort_by_cached_key(|s| (Reverse(s.backlog(list)), s.name.clone()));
+        let lane = |s: &Subscription| Lane {
+            subscription: s.name.to_string(),
+            delayed: s.delayed.len() as u64,
+            next_due: iso8601(s.delayed.next_due().map_or(0, i64::unsigned_abs)),
+            ..Lane::of(&s.cursor, s.read_position, list)
+        };
+        all.into_iter().take(most).map(lane).collect()
     }
 
     pub(crate) fn consumer_stats(

@@ -32,7 +32,8 @@ impl Subscriptions {
             durability.note_active(base.now_ms());
         }
         self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
-        self.by_name.get_mut(name).expect("just inserted").set_at_ms = 0;
+        let restored = self.by_name.get_mut(name).expect("just inserted");
+        (restored.set_at_ms, restored.began_at) = (0, None);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ use crate::topic::rates::{Allowance, Throttle};
 use crate::topic::request::{
     ConsumerKey, InitialPosition, KeySharedPolicy, Name, StartPosition, Subscribe, SubscriptionType,
 };
+use crate::topic::timestamp::iso8601;
 
 /// Subscriptions of a topic: each costs a cursor in memory and, if durable, a ledger.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
@@ -199,6 +200,7 @@ impl Subscriptions {
         let mut throttle = Throttle::default();
         throttle.set(base.policies.subscription_dispatch_rate);
         let subscription = Subscription {
+            began_at: Some(cursor.mark_delete()),
             name: name.clone(),
             kind,
             read_compacted: false,
@@ -230,14 +232,20 @@ impl Subscriptions {
     fn join(&mut self, name: &Name, request: Subscribe, base: &Base) -> Result<(), TopicError> {
         let (now, now_ms) = (base.now(), base.now_ms());
         if base.policies.consumers_max.is_some_and(|max| self.consumers.len() >= max as usize) {
-            return Err(busy("the topic has as many consumers as its policies allow", None));
+            return Err(busy(
+                "the topic has as many consumers as its policies allow; raise maxConsumers",
+                None,
+            ));
         }
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_string()));
         };
         let max = base.policies.consumers_per_subscription_max;
         if max.is_some_and(|max| subscription.consumers.len() >= max as usize) {
-            return Err(busy("the subscription has as many consumers as its policies allow", None));
+            return Err(busy(
+                "the subscription has as many consumers as its policies allow; close one",
+                None,
+            ));
         }
         fit(subscription, &request)?;
         let list = base.log.ledgers();
@@ -267,8 +275,7 @@ impl Subscriptions {
             Ok(actions) => actions,
             Err(JoinError::Ranges(conflict)) => return Err(TopicError::ConsumerAssign(conflict.to_string())),
             Err(JoinError::Busy { holder }) => {
-                let holder = subscription.consumers.get(&holder).map(|c| Holder(c.key.connection));
-                return Err(busy("exclusive consumer is already connected", holder));
+                return Err(taken_by(name, subscription.consumers.get(&holder)));
             }
         };
         if request.kind == SubscriptionType::Exclusive {
@@ -293,7 +300,10 @@ impl Subscriptions {
         };
         let others = self.by_name.get(&name).is_some_and(|s| s.consumers.keys().any(|c| *c != id));
         if others && !force {
-            return Err(busy("other consumers are connected to the subscription", None));
+            return Err(busy(
+                "other consumers are connected to the subscription; close them, or force it",
+                None,
+            ));
         }
         self.delete_cursor(&name, base).await?;
         self.consumers.remove(&key);
@@ -381,7 +391,11 @@ fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicErro
         return Ok(());
     }
     if subscription.kind != request.kind {
-        let text = format!("subscription is of type {}", subscription.kind.name());
+        let text = format!(
+            "subscription is of type {} while it has consumers; use that type, or another name than {:?}",
+            subscription.kind.name(),
+            subscription.name
+        );
         return Err(busy(&text, None));
     }
     let (ours, theirs) = (&subscription.key_shared, &request.key_shared);
@@ -395,4 +409,14 @@ fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicErro
 
 fn busy(message: &str, holder: Option<Holder>) -> TopicError {
     TopicError::ConsumerBusy { message: message.to_owned(), holder }
+}
+
+fn taken_by(subscription: &str, holder: Option<&Consumer>) -> TopicError {
+    let who = holder
+        .map(|c| format!(": {:?} from {}, since {}", c.name, c.client.address(), iso8601(c.connected_ms)));
+    let who = who.unwrap_or_default();
+    let text = format!(
+        "exclusive consumer is already connected to {subscription:?}{who}; close it, or use the type Shared"
+    );
+    busy(&text, holder.map(|consumer| Holder(consumer.key.connection)))
 }

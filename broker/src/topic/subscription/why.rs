@@ -10,21 +10,82 @@ use crate::topic::error::TopicError;
 use crate::topic::timestamp::iso8601;
 use crate::topic::why::{Reason, Why, flowing, stands};
 
+/// Consumers that have acknowledged within this time are at work.
+const AT_WORK_MS: u64 = 1_000;
+
 impl Subscriptions {
-    pub(crate) fn why(&self, name: &str, cx: &Context<'_>) -> Result<Why, TopicError> {
+    /// `breach`: why a quota keeps producers out.
+    pub(crate) fn why(
+        &self,
+        name: &str,
+        cx: &Context<'_>,
+        breach: Option<TopicError>,
+    ) -> Result<Why, TopicError> {
         let found = self.by_name.get(name);
         let found = found.ok_or_else(|| TopicError::SubscriptionNotFound(name.to_owned()))?;
-        let Reason { flowing, because } = found.why(cx);
+        let Reason { flowing, because } = match (found.backlog(cx.ledgers()), breach) {
+            (0, Some(breach)) => stands(format!("nothing can be published: {breach}")),
+            (0, None) => found.why_without_backlog(cx),
+            _ => found.why(cx),
+        };
+        let because = because + &found.standing_by().unwrap_or_default();
         Ok(Why { flowing, because, evidence: found.evidence(cx.ledgers()) })
     }
 }
 
 impl Subscription {
+    fn why_without_backlog(&self, cx: &Context<'_>) -> Reason {
+        let (list, counters) = (cx.ledgers(), &self.counters);
+        if cx.topic.terminated {
+            return stands("the topic was terminated, and the subscription is at its end");
+        }
+        if list.last_confirmed().is_none() {
+            return flowing("the topic is empty: there is nothing to deliver");
+        }
+        if counters.last_expire_ms > counters.last_consumed_ms && counters.expired.messages > 0 {
+            let expired = counters.expired.messages;
+            return stands(format!(
+                "{expired} entries expired before they were acknowledged; look at the message TTL"
+            ));
+        }
+        if counters.rejected > 0 && counters.out.messages == 0 {
+            return stands("its filter has rejected every message; look at the subscription's properties");
+        }
+        if counters.out.messages > 0 {
+            let aside = [
+                (counters.rejected, "were rejected by its filter"),
+                (counters.dead_letters, "went to the dead letters"),
+            ];
+            let aside =
+                aside.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("; {count} {what}"));
+            let mut because = "everything published was acknowledged: there is nothing to deliver".to_owned();
+            because.extend(aside);
+            return flowing(because);
+        }
+        let older = match list.count_after(list.earliest()) {
+            0 => "older ones are deleted: a retention would keep them".to_owned(),
+            stored => format!("`reset-cursor -m earliest` delivers the {stored} older entries"),
+        };
+        match self.began_at == Some(self.cursor.mark_delete()) {
+            true => stands(format!("{}, and none came since; {older}", Why::LATE)),
+            // Where it began is not stored.
+            false => flowing(format!(
+                "there is nothing to deliver: all was acknowledged, skipped, or published before the subscription, \
+                 which starts at the newest message; {older}"
+            )),
+        }
+    }
+
+    /// Of a Failover subscription all consumers but one get nothing, however well it flows.
+    fn standing_by(&self) -> Option<String> {
+        let active = self.consumers.get(&self.dispatcher.active()?)?;
+        (self.consumers.len() > 1).then(|| {
+            format!("; only consumer '{}' is active, the others stand by (Shared serves all)", active.name)
+        })
+    }
+
     /// From what stops everything to what stops a part.
     fn why(&self, cx: &Context<'_>) -> Reason {
-        if self.backlog(cx.ledgers()) == 0 {
-            return flowing("everything published was acknowledged: there is nothing to deliver");
-        }
         if self.consumers.is_empty() {
             return stands(format!("no consumer is connected; {} entries wait", self.backlog(cx.ledgers())));
         }
@@ -106,12 +167,18 @@ impl Subscription {
         if unread {
             return None;
         }
-        let delayed = self.delayed.len();
-        if let Some(due) = self.delayed.next_due().filter(|_| delayed as u64 >= self.backlog(cx.ledgers())) {
-            let at = iso8601(u64::try_from(due).unwrap_or(0));
-            return Some(stands(format!("all {delayed} entries are delayed; the first falls due at {at}")));
-        }
-        Some(stands("every message was delivered and is not acknowledged: the consumers have them"))
+        let delayed = self.delayed.len() as u64;
+        let due = self.delayed.next_due().map(|due| {
+            format!("{delayed} entries are delayed; the first falls due at {}", iso8601(due.unsigned_abs()))
+        });
+        Some(match (self.backlog(cx.ledgers()).saturating_sub(delayed), due) {
+            (0, Some(due)) => stands(format!("all {due}")),
+            (held, Some(due)) => stands(format!("{due}; consumers have the other {held}, not acknowledged")),
+            _ if cx.now_ms < self.counters.last_acked_ms + AT_WORK_MS => {
+                flowing("every message was delivered, and the consumers are acknowledging them")
+            }
+            _ => stands("every message was delivered and is not acknowledged: the consumers have them"),
+        })
     }
 
     fn describe(&self, what: WaitsFor) -> String {
@@ -145,6 +212,8 @@ impl Subscription {
         json!({
             "type": self.kind.name(),
             "backlogEntries": self.backlog(list),
+            "storedEntries": list.count_after(list.earliest()),
+            "deliveredMessages": self.counters.out.messages,
             "markDelete": self.cursor.mark_delete().to_string(),
             "readPosition": self.read_position.to_string(),
             "acknowledgedRanges": holes,

@@ -7,17 +7,12 @@
 use bytes::{Bytes, BytesMut};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::{batch, entry};
 
+use super::notes::{self, ORIGIN_MESSAGE_ID, REAL_SUBSCRIPTION, REAL_TOPIC, REASON, SCHEMA_VERSION};
 use crate::topic::compression::deflate;
-use crate::topic::contents::{messages, open};
-
-const REAL_TOPIC: &str = "REAL_TOPIC";
-const REAL_SUBSCRIPTION: &str = "REAL_SUBSCRIPTION";
-const ORIGIN_MESSAGE_ID: &str = "ORIGIN_MESSAGE_ID";
-/// No client has a name for it.
-const REASON: &str = "DEAD_LETTER_REASON";
+use crate::topic::contents::{alone, messages, open};
 
 /// Where a dead letter comes from.
 pub(super) struct Origin<'a> {
@@ -29,7 +24,7 @@ pub(super) struct Origin<'a> {
 }
 
 /// The entry for the dead-letter topic. Of a batch it has the messages of `ack_set` (bit set = not acknowledged), or all
-/// if that is empty. Its publish time is `now_ms`, so that it does not expire at once; it names no schema version,
+/// if that is empty. Its publish time is `now_ms`, so that it does not expire at once; its schema version becomes a note,
 /// because versions count for each topic.
 pub(super) fn letter(
     stored: &Bytes,
@@ -40,12 +35,15 @@ pub(super) fn letter(
     let (mut metadata, payload) = open(stored)?;
     let position = origin.position;
     let id = format!("{}:{}:{}", position.ledger_id, position.entry_id, origin.partition.unwrap_or(-1));
-    let notes = [
+    let version = metadata.schema_version.as_ref().and_then(|version| version.first_chunk());
+    let version = version.map(|version| u64::from_be_bytes(*version).to_string());
+    let mut notes = vec![
         (REAL_TOPIC, origin.topic),
         (REAL_SUBSCRIPTION, origin.subscription),
         (ORIGIN_MESSAGE_ID, id.as_str()),
         (REASON, origin.reason),
     ];
+    notes.extend(version.as_deref().map(|version| (SCHEMA_VERSION, version)));
     fresh(&mut metadata, now_ms);
     if let Some(messages) = messages(&metadata, &payload) {
         let left = |index: usize| {
@@ -70,14 +68,14 @@ pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String>
     let (mut metadata, payload) = open(stored)?;
     fresh(&mut metadata, now_ms);
     let Some(messages) = messages(&metadata, &payload) else {
-        let topic = take_origin(&mut metadata.properties);
+        let topic = take_origin(&mut metadata);
         return Ok(topic.map(|topic| vec![(topic, entry::build(&metadata, &payload))]));
     };
     Ok(messages
         .into_iter()
-        .map(|(mut single, payload)| {
-            let topic = take_origin(&mut single.properties)?;
-            Some((topic, entry::build(&alone(&metadata, single, &payload), &payload)))
+        .map(|(single, payload)| {
+            let mut metadata = alone(&metadata, single, &payload);
+            Some((take_origin(&mut metadata)?, entry::build(&metadata, &payload)))
         })
         .collect())
 }
@@ -91,19 +89,25 @@ fn fresh(metadata: &mut MessageMetadata, now_ms: u64) {
 
 /// A note of an earlier death says more of where the message belongs; only the reason is new.
 fn note(properties: &mut Vec<KeyValue>, notes: &[(&str, &str)]) {
+    let has_origin = properties.iter().any(|property| property.key == REAL_TOPIC);
     for (key, value) in notes {
         match properties.iter_mut().find(|property| property.key == *key) {
             Some(property) if *key == REASON => property.value = (*value).to_owned(),
             Some(_) => {}
+            None if has_origin && *key == SCHEMA_VERSION => {}
             None => properties.push(KeyValue { key: (*key).to_owned(), value: (*value).to_owned() }),
         }
     }
 }
 
-fn take_origin(properties: &mut Vec<KeyValue>) -> Option<TopicName> {
-    let topic = properties.iter().find(|property| property.key == REAL_TOPIC)?.value.parse().ok()?;
-    let ours = [REAL_TOPIC, REAL_SUBSCRIPTION, ORIGIN_MESSAGE_ID, REASON];
-    properties.retain(|property| !ours.contains(&property.key.as_str()));
+/// Makes a dead letter's metadata fit for the topic that it came from, and names that.
+fn take_origin(metadata: &mut MessageMetadata) -> Option<TopicName> {
+    let noted =
+        |key| metadata.properties.iter().find(|property| property.key == key).map(|found| &found.value);
+    let topic = noted(REAL_TOPIC)?.parse().ok()?;
+    let version = noted(SCHEMA_VERSION).and_then(|version| version.parse::<u64>().ok());
+    metadata.schema_version = version.map(|version| version.to_be_bytes().to_vec().into());
+    metadata.properties.retain(|property| !notes::ALL.contains(&property.key.as_str()));
     Some(topic)
 }
 
@@ -117,30 +121,11 @@ fn closed_batch(mut metadata: MessageMetadata, messages: &[(SingleMessageMetadat
     Some(entry::build(&metadata, &payload))
 }
 
-/// The metadata of a batch's message that is sent by itself, uncompressed.
-fn alone(batch: &MessageMetadata, single: SingleMessageMetadata, payload: &Bytes) -> MessageMetadata {
-    MessageMetadata {
-        sequence_id: single.sequence_id.unwrap_or(batch.sequence_id),
-        highest_sequence_id: None,
-        properties: single.properties,
-        partition_key: single.partition_key,
-        partition_key_b64_encoded: single.partition_key_b64_encoded,
-        ordering_key: single.ordering_key,
-        event_time: single.event_time,
-        null_value: single.null_value,
-        null_partition_key: single.null_partition_key,
-        num_messages_in_batch: None,
-        compression: Some(CompressionType::None as i32),
-        uncompressed_size: u32::try_from(payload.len()).ok(),
-        compacted_batch_indexes: Vec::new(),
-        ..batch.clone()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto::pulsar::api::CompressionType;
 
     const TOPIC: &str = "persistent://public/default/t";
 
@@ -180,13 +165,14 @@ mod tests {
             event_time: Some(9),
             partition_key: Some("k".into()),
             properties: vec![property("own", "x")],
-            schema_version: Some(Bytes::from_static(b"12345678")),
+            schema_version: Some(Bytes::from_static(&[0, 0, 0, 0, 0, 0, 1, 2])),
             ..Default::default()
         };
         let dead = letter(&entry::build(&before, b"payload"), &[], &origin(), 77).expect("a letter");
         let (metadata, payload) = open(&dead).expect("an entry");
         assert_eq!(&payload[..], b"payload");
-        let properties = [vec![property("own", "x")], notes()].concat();
+        let properties =
+            [vec![property("own", "x")], notes(), vec![property(SCHEMA_VERSION, "258")]].concat();
         let expected =
             MessageMetadata { publish_time: 77, properties, schema_version: None, ..before.clone() };
         assert_eq!(metadata, expected);
@@ -195,7 +181,7 @@ mod tests {
         let [(topic, entry)] = &back[..] else { panic!("not one: {back:?}") };
         let (metadata, _) = open(entry).expect("an entry");
         assert_eq!(topic.as_str(), TOPIC);
-        assert_eq!(metadata, MessageMetadata { publish_time: 88, schema_version: None, ..before });
+        assert_eq!(metadata, MessageMetadata { publish_time: 88, ..before });
         assert_eq!(returned(entry, 99), Ok(None), "it does not say so any more");
     }
 

@@ -7,6 +7,7 @@
 
 mod departing;
 mod letter;
+pub(crate) mod notes;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -105,6 +106,7 @@ impl Subscription {
             }
         };
         tracing::info!(topic = %cx.topic.name, subscription = %self.name, %position, %target, reason, "dead letter");
+        self.counters.dead_letters += 1;
         self.dispatcher.acked(position);
         let letter = Letter { topic: target, entry, tag };
         self.departing.begin(position, letter.clone());

@@ -1,0 +1,96 @@
+//! The name of one message.
+
+use std::fmt;
+use std::str::FromStr;
+
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use serde::{Deserialize, Serialize};
+
+/// `ledger:entry[:partition[:index]]`, as Pulsar's clients print it; -1 stands for none. Ordered within a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Id {
+    pub position: Position,
+    pub partition: Option<u32>,
+    /// In a batch of more than one.
+    pub index: Option<u32>,
+}
+
+impl Id {
+    /// The partition of `topic` that holds it, or else the topic.
+    pub fn place(self, topic: &TopicName) -> TopicName {
+        self.partition
+            .filter(|_| topic.partition().is_none())
+            .map_or_else(|| topic.clone(), |number| topic.with_partition(number))
+    }
+
+    /// Whether it is that message, or the entry that holds it.
+    pub fn covers(self, message: Id) -> bool {
+        self.position == message.position
+            && self.index.is_none_or(|index| index == message.index.unwrap_or(0))
+    }
+}
+
+impl FromStr for Id {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let parts =
+                text.trim().trim_matches(['(', ')']).split([':', ',']).map(|part| part.trim().parse().ok());
+            let [ledger, entry, ref rest @ ..] = parts.collect::<Option<Vec<i64>>>()?[..] else {
+                return None;
+            };
+            let part = |at: usize| {
+                rest.get(at).filter(|part| **part != -1).map(|part| u32::try_from(*part)).transpose().ok()
+            };
+            let position = Position::new(LedgerId::from_wire(ledger)?, EntryId(entry.try_into().ok()?));
+            (rest.len() <= 2).then_some(Id { position, partition: part(0)?, index: part(1)? })
+        };
+        parse().ok_or_else(|| {
+            format!("{text:?} is no message id: write it as `browse` shows it, e.g. 12:0 or 12:0:-1:3")
+        })
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.partition, self.index) {
+            (None, None) => write!(f, "{}", self.position),
+            (Some(partition), None) => write!(f, "{}:{partition}", self.position),
+            (partition, Some(index)) => {
+                write!(f, "{}:{}:{index}", self.position, partition.map_or(-1, i64::from))
+            }
+        }
+    }
+}
+
+impl TryFrom<String> for Id {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Id> for String {
+    fn from(id: Id) -> String {
+        id.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_read_as_the_clients_of_java_and_python_print_them() {
+        for (typed, shown) in [("12:0:-1", "12:0"), ("(12,0,-1,3)", "12:0:-1:3"), ("12:0:2", "12:0:2")] {
+            assert_eq!(typed.parse::<Id>().unwrap().to_string(), shown);
+        }
+        for wrong in ["", "12", "-1:0", "1:2:-2", "1:2:3:4:5", "a:b"] {
+            assert!(wrong.parse::<Id>().is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Which messages are wanted: the query of `GET …/messages`, read and written.
+
+use std::fmt;
+use std::time::UNIX_EPOCH;
+
+use magnetar_common::text::did_you_mean;
+use magnetar_common::topic_name::encode;
+
+use super::Id;
+
+/// The beginning of the last messages is found by reading their entries one by one.
+const LAST_MAX: u64 = 1_000;
+const CONDITIONS_MAX: usize = 16;
+const NAMES: [&str; 12] = [
+    "from",
+    "since",
+    "last",
+    "subscription",
+    "key",
+    "grep",
+    "where",
+    "limit",
+    "seconds",
+    "follow",
+    "cut",
+    "hex",
+];
+
+/// Of `from`, `since` and `last` the latest beginning counts; a message must meet every condition.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Query {
+    /// One id, at whose time the other partitions begin; or one for each partition.
+    pub from: Vec<Id>,
+    /// `24h`, `2026-01-31`, `2026-01-31T08:15:00Z`.
+    pub since: Option<String>,
+    /// So many of the newest messages of each partition.
+    pub last: Option<u64>,
+    /// Only what it has not acknowledged.
+    pub subscription: Option<String>,
+    pub key: Option<String>,
+    /// In the payload as it is shown, the key or a property's value.
+    pub grep: Option<String>,
+    /// `NAME=VALUE`: a property, or a field of the payload such as `customer.id`.
+    pub conditions: Vec<String>,
+    /// The search ends after so many messages, or so much time.
+    pub limit: Option<u64>,
+    pub seconds: Option<u64>,
+    /// It waits for new messages.
+    pub follow: bool,
+    /// Payloads are cut after so many bytes.
+    pub cut: Option<u64>,
+    /// Payloads are not decoded.
+    pub hex: bool,
+    /// Among brokers: a page ends after about so many bytes.
+    pub page_bytes: Option<u64>,
+}
+
+impl Query {
+    /// What is empty is not set, as a form sends it.
+    pub(crate) fn parse(pairs: Vec<(String, String)>) -> Result<Query, String> {
+        let mut query = Query::default();
+        for (name, value) in pairs.into_iter().filter(|(_, value)| !value.is_empty()) {
+            let number =
+                || value.parse().map(Some).map_err(|_| format!("{name} takes a whole number, not {value:?}"));
+            let flag = || value.parse().map_err(|_| format!("{name} takes true or false, not {value:?}"));
+            match name.as_str() {
+                "from" => query.from.push(value.parse()?),
+                "since" => query.since = Some(value),
+                "last" => query.last = number()?,
+                "subscription" => query.subscription = Some(value),
+                "key" => query.key = Some(value),
+                "grep" => query.grep = Some(value),
+                "where" if value.contains('=') => query.conditions.push(value),
+                "where" => {
+                    return Err(format!("{value:?} is no condition: write NAME=VALUE, e.g. region=eu"));
+                }
+                "limit" => query.limit = number()?,
+                "seconds" => query.seconds = number()?,
+                "follow" => query.follow = flag()?,
+                "cut" => query.cut = number()?,
+                "pageBytes" => query.page_bytes = number()?,
+                "hex" => query.hex = flag()?,
+                // Brokers add it to their redirects.
+                "authoritative" => {}
+                _ => {
+                    let hint =
+                        did_you_mean(&name, NAMES).unwrap_or_else(|| format!("use {}", NAMES.join(", ")));
+                    return Err(format!("there is no parameter {name:?}; {hint}"));
+                }
+            }
+        }
+        if query.last > Some(LAST_MAX) {
+            return Err(format!("last takes at most {LAST_MAX}; for more messages use since"));
+        }
+        if query.conditions.len() > CONDITIONS_MAX {
+            return Err(format!("use at most {CONDITIONS_MAX} conditions"));
+        }
+        Ok(query)
+    }
+
+    /// `since` in ms since 1970.
+    pub(crate) fn since_ms(&self, now_ms: u64) -> Result<Option<u64>, String> {
+        let Some(text) = &self.since else { return Ok(None) };
+        if let Ok(ago) = humantime::parse_duration(text) {
+            return Ok(Some(now_ms.saturating_sub(ago.as_millis().try_into().unwrap_or(u64::MAX))));
+        }
+        let parse = |rest| {
+            humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok()?.duration_since(UNIX_EPOCH).ok()
+        };
+        let time = ["", ":00", "T00:00:00"].into_iter().find_map(parse);
+        let time = time.ok_or_else(|| {
+            format!("{text:?} is no time: write 24h, 2026-01-31 or 2026-01-31T08:15:00Z (UTC)")
+        })?;
+        Ok(Some(time.as_millis() as u64))
+    }
+}
+
+/// As it stands behind the `?`.
+impl fmt::Display for Query {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let texts = [
+            ("since", &self.since),
+            ("subscription", &self.subscription),
+            ("key", &self.key),
+            ("grep", &self.grep),
+        ];
+        let numbers = [
+            ("last", self.last),
+            ("limit", self.limit),
+            ("seconds", self.seconds),
+            ("cut", self.cut),
+            ("pageBytes", self.page_bytes),
+        ];
+        let flags = [("follow", self.follow), ("hex", self.hex)];
+        let mut pairs: Vec<_> = self.from.iter().map(|id| format!("from={id}")).collect();
+        pairs.extend(self.conditions.iter().map(|condition| format!("where={}", encode(condition))));
+        pairs.extend(
+            texts.iter().filter_map(|(name, text)| Some(format!("{name}={}", encode(text.as_ref()?)))),
+        );
+        pairs.extend(numbers.into_iter().filter_map(|(name, number)| Some(format!("{name}={}", number?))));
+        pairs.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("{name}=true")));
+        f.write_str(&pairs.join("&"))
+    }
+}
