@@ -2,14 +2,19 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity, system_authorities};
+
+use crate::contexts::Flags;
 
 /// See the module.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "TLS and authentication")]
 pub(crate) struct Login {
+    /// Addresses and credentials as `magnetar context set` has saved them [default: the one in use, unless a URL is given]
+    #[arg(long = "context", global = true, value_name = "NAME", env = "MAGNETAR_CONTEXT")]
+    _context: Option<String>,
     /// File with a token; read again when the broker asks for a fresh one
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_TOKEN_FILE")]
     token_file: Option<PathBuf>,
@@ -31,6 +36,24 @@ pub(crate) struct Login {
 }
 
 impl Login {
+    /// For a context: its files are found from any folder.
+    pub(crate) fn flags(&self) -> Result<Flags> {
+        let mut flags: Flags = self.user.iter().map(|user| ("user".into(), user.clone())).collect();
+        let files = [
+            ("token-file", &self.token_file),
+            ("password-file", &self.password_file),
+            ("tls-ca", &self.tls_ca),
+            ("tls-cert", &self.tls_cert),
+            ("tls-key", &self.tls_key),
+        ];
+        for (flag, file) in files {
+            let Some(file) = file else { continue };
+            ensure!(file.exists(), "--{flag} names no file; give the path of the file that holds it");
+            flags.insert(flag.into(), std::path::absolute(file)?.display().to_string());
+        }
+        Ok(flags)
+    }
+
     pub(crate) fn credentials(&self) -> CredentialsFrom {
         match (self.user.clone().zip(self.password_file.clone()), self.token_file.clone()) {
             (Some((user, file)), _) => CredentialsFrom::PasswordFile(user, file),
@@ -52,4 +75,9 @@ impl Login {
             identity: identity.map(|(certificate, key)| TlsIdentity { certificate, key }),
         })
     }
+}
+
+/// Whether a handshake failed because the peer answered with something else than TLS. Libraries pass on only the text of that.
+pub(crate) fn lacks_tls(error: &impl ToString) -> bool {
+    error.to_string().contains("InvalidContentType")
 }

@@ -11,6 +11,8 @@ mod bookie;
 mod broker;
 mod cli;
 mod client;
+mod contexts;
+mod doctor;
 mod login;
 mod metadata;
 mod output;
@@ -31,6 +33,8 @@ fn main() -> ExitCode {
     let open_files_max = open_files::raise_limit();
     warn_of_few_open_files(open_files_max);
     let arguments = std::env::args_os().collect::<Vec<_>>();
+    let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+    cli::misspelt_variables(word).iter().for_each(|line| output::error(line));
     let command = match cli::parse(&arguments, surroundings::variable) {
         Ok(command) => command,
         Err(refused) => return refused.report(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use magnetar_common::Environment;
-use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, SharedMetadata};
+use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, MetadataError, SharedMetadata};
 
 /// Where the store is and how to be let in.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +24,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// As it was typed, for messages.
+    pub(crate) fn address(&self) -> &str {
+        self.url.as_deref().unwrap_or_default()
+    }
+
     /// Reads what the settings name. `role` is for the message when there is no store to share.
     pub(crate) fn config(&self, role: &str) -> anyhow::Result<EtcdConfig> {
         let Some(url) = &self.url else {
@@ -61,10 +66,19 @@ impl Settings {
 }
 
 /// Connects; fails within about ten seconds when nobody answers.
-pub(crate) async fn connect(config: &EtcdConfig, env: &Environment) -> anyhow::Result<SharedMetadata> {
-    let members = || format!("--metadata {}", config.endpoints.join(","));
-    let store = EtcdStore::connect(config, env.clock.clone()).await.with_context(members)?;
-    Ok(Arc::new(store))
+pub(crate) async fn connect(
+    settings: &Settings,
+    role: &str,
+    env: &Environment,
+) -> anyhow::Result<SharedMetadata> {
+    let (config, url) = (settings.config(role)?, settings.address());
+    match EtcdStore::connect(&config, env.clock.clone()).await {
+        Ok(store) => Ok(Arc::new(store)),
+        Err(error @ MetadataError::Unavailable(_)) => {
+            anyhow::bail!("--metadata: {error}; is etcd running at {url}?")
+        }
+        Err(error) => Err(error).with_context(|| format!("--metadata {url}")),
+    }
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

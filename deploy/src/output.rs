@@ -3,9 +3,12 @@
 //! Called by: every command.
 //! Must never know: what is said. Nothing here panics or ends a service: a pipe may be closed, a disk full.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
 
+use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::telemetry;
+use magnetar_common::text::printable;
 
 /// The reader of our output wants no more, as `head` does. Not a failure: a command that meets it ends quietly.
 #[derive(Debug, thiserror::Error)]
@@ -40,5 +43,43 @@ pub(crate) fn ready(line: &str) {
 
 /// Writes a line about something that went wrong.
 pub(crate) fn error(line: &str) {
-    telemetry::say(&format!("magnetar: {line}"));
+    telemetry::say(&format!("magnetar: {}", printable(line)));
+}
+
+/// One line on a terminal's standard error that is written over, and gone when this is dropped.
+#[derive(Default)]
+pub(crate) struct Status {
+    is_shown: bool,
+}
+
+impl Status {
+    pub(crate) fn show(&mut self, text: &str) {
+        self.is_shown = io::stderr().is_terminal() && write!(io::stderr(), "\r{text}\x1b[K").is_ok();
+    }
+
+    pub(crate) fn clear(&mut self) {
+        if std::mem::take(&mut self.is_shown) {
+            let _ = write!(io::stderr(), "\r\x1b[K");
+        }
+    }
+}
+
+impl Drop for Status {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+/// Does blocking work that prints nothing, and shows for how long it has been going on.
+pub(crate) async fn waiting<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let (mut work, mut status, clock) =
+        (tokio::task::spawn_blocking(work), Status::default(), SystemClock::default());
+    loop {
+        tokio::select! {
+            done = &mut work => return done?,
+            () = clock.sleep(Duration::from_secs(1)) => status.show(&format!("waiting for the broker: {} s", clock.now().as_secs())),
+        }
+    }
 }

@@ -53,8 +53,8 @@ pub(super) fn time_ago(values: &Values) -> Result<i64> {
         None => std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis().try_into()?,
     };
     let ago = seconds(values.get("time")?)?;
-    ensure!(ago >= 0, "--time says how long ago");
-    Ok(now - ago * 1000)
+    ensure!(ago >= 0, "--time says how long ago, e.g. 2h");
+    Ok(now.saturating_sub(ago.saturating_mul(1000)).max(0))
 }
 
 /// "ledger:entry", with "latest" and "earliest", as the REST takes it.

@@ -7,15 +7,18 @@ mod call;
 mod convert;
 mod output;
 mod path;
+mod summary;
+pub(crate) mod top;
 mod verb;
 mod verbs;
 
 use clap::{ArgMatches, Command, FromArgMatches};
 
 use self::call::Call;
+pub(crate) use self::call::Rest;
 pub(crate) use self::output::Output;
+pub(crate) use self::path::topic_path;
 use self::verb::Verb;
-use crate::login::Login;
 
 /// What was asked for, ready to be sent.
 #[derive(Debug)]
@@ -26,10 +29,10 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Sends the request to the broker at `base` (e.g. `http://127.0.0.1:8080`), follows it to the broker that owns what
-    /// it is about, and gives the text to print. Blocks. Not retried: the caller decides whether to ask again.
-    pub(crate) fn run(&self, base: &str, login: &Login, output: Output) -> anyhow::Result<String> {
-        let answer = self.call.send(base, login).map_err(|error| error.context(self.what.clone()))?;
+    /// Sends the request, follows it to the broker that owns what it is about, and gives the text to print. Blocks. Not retried:
+    /// the caller decides whether to ask again.
+    pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<String> {
+        let answer = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
         Ok(output.text(&answer))
     }
 }

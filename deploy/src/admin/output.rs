@@ -1,6 +1,11 @@
 //! Answers for eyes or for programs.
 
+use magnetar_broker::survey::Summary;
+use magnetar_common::text::printable;
+use serde::Deserialize;
 use serde_json::{Map, Value};
+
+use super::summary;
 
 /// How an answer is printed.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -17,7 +22,9 @@ impl Output {
         let Ok(value) = serde_json::from_str::<Value>(answer) else { return answer.trim_end().to_owned() };
         match self {
             Output::Json => serde_json::to_string_pretty(&value).unwrap_or_else(|_| answer.to_owned()),
-            Output::Table => table(&value),
+            Output::Table => {
+                Summary::deserialize(&value).map_or_else(|_| table(&value), |found| summary::table(&found))
+            }
         }
     }
 }
@@ -41,7 +48,8 @@ fn table(value: &Value) -> String {
 /// Objects within objects become "outer.inner".
 fn flatten(prefix: &str, fields: &Map<String, Value>, lines: &mut Vec<(String, String)>) {
     for (name, value) in fields {
-        let name = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
+        let name = printable(name);
+        let name = if prefix.is_empty() { name } else { format!("{prefix}.{name}") };
         match value {
             Value::Object(fields) if !fields.is_empty() => flatten(&name, fields, lines),
             Value::Array(items) if items.iter().any(Value::is_object) => {
@@ -69,8 +77,13 @@ fn columns(rows: &[Value]) -> String {
     };
     let mut lines = vec![head.iter().map(|name| name.to_uppercase()).collect::<Vec<_>>()];
     lines.extend(rows.iter().map(cells));
+    aligned(&lines)
+}
+
+/// The first line is the head.
+pub(super) fn aligned(lines: &[Vec<String>]) -> String {
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
     let line = |line: &Vec<String>| {
         let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
@@ -80,7 +93,7 @@ fn columns(rows: &[Value]) -> String {
 
 fn plain(value: &Value) -> String {
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => printable(text),
         Value::Null => "-".to_owned(),
         Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
         _ => value.to_string(),

@@ -45,6 +45,17 @@ pub(super) fn argument_of(name: &str) -> &str {
 }
 
 fn segment(name: &str, values: &Values) -> Result<String> {
+    if name == "namespace:or-all" {
+        return values
+            .find("namespace")
+            .map_or(Ok("broker-stats".into()), |text| Ok(format!("namespaces/{}", namespace(text)?)));
+    }
+    if name == "namespace" && values.find(name).is_none() {
+        anyhow::bail!("name a namespace, as in public/default, or use --sort for all");
+    }
+    if name == "time:ago" && values.find("time").is_none() {
+        anyhow::bail!("say where to, as in --time 2h or --messageId earliest");
+    }
     let argument = argument_of(name);
     let value = values.get(argument)?;
     Ok(match name {
@@ -73,6 +84,11 @@ fn topic(text: &str) -> Result<String> {
         namespace.local(),
         encode(topic.local())
     ))
+}
+
+/// From the REST's root.
+pub(crate) fn topic_path(text: &str) -> Result<String> {
+    Ok(format!("/admin/v2/{}", topic(text)?))
 }
 
 fn namespace(text: &str) -> Result<String> {

@@ -62,12 +62,13 @@ impl Role {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let env = Environment::system();
         config.security.check_own_role(&CredentialsFrom::Nowhere, &env).await?;
-        let etcd = config.metadata.config("bookie")?;
-        let store = metadata::connect(&etcd, &env).await?;
+        let store = metadata::connect(&config.metadata, "bookie", &env).await?;
         cluster::initialize(&store, &*env.random).await.context("metadata store")?;
         let advertise = match config.advertise {
             Some(advertise) => advertise,
-            None if config.bind.is_unspecified() => address::towards(etcd.endpoints).await?.to_string(),
+            None if config.bind.is_unspecified() => {
+                address::towards(config.metadata.config("bookie")?.endpoints).await?.to_string()
+            }
             None => config.bind.to_string(),
         };
         let advertise = address::bracketed(&advertise);

@@ -68,12 +68,13 @@ impl Role {
             "--tls-required needs --tls-ca: brokers call each other"
         );
         config.security.check_own_role(&config.own_credentials, &env).await?;
-        let etcd = config.metadata.config("broker")?;
-        let store = metadata::connect(&etcd, &env).await?;
+        let store = metadata::connect(&config.metadata, "broker", &env).await?;
         cluster::initialize(&store, &*env.random).await.context("metadata store")?;
         let advertise = match config.advertise {
             Some(advertise) => advertise,
-            None if config.bind.is_unspecified() => address::towards(etcd.endpoints).await?.to_string(),
+            None if config.bind.is_unspecified() => {
+                address::towards(config.metadata.config("broker")?.endpoints).await?.to_string()
+            }
             None => config.bind.to_string(),
         };
         let broker = BrokerConfig {

@@ -7,15 +7,19 @@ use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use magnetar_common::Environment;
+use tokio::task::block_in_place;
 
+use super::admin::At;
+use super::{browse, send};
 use crate::client::{Batching, Client, Consumer, Message, Producer, SubType, Subscribe};
 use crate::login::Login;
 use crate::output;
 use crate::standalone::StopSignals;
 
+const LOCAL_URL: &str = "pulsar://127.0.0.1:6650";
 /// Messages in flight while publishing by hand.
 const IN_FLIGHT_MAX: usize = 1000;
 /// One batch at most; the official clients' defaults.
@@ -32,7 +36,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         global = true,
-        default_value = "pulsar://127.0.0.1:6650",
+        default_value = LOCAL_URL,
         env = "MAGNETAR_CLIENT_SERVICE_URL"
     )]
     service_url: String,
@@ -46,6 +50,10 @@ enum Verb {
     Produce(ProduceArgs),
     /// Receive, print and acknowledge messages, one line each
     Consume(ConsumeArgs),
+    /// Show and search stored messages; no subscription is made, and no cursor moves
+    Browse(browse::Args),
+    /// Publish a changed copy of a stored message, or replay a changed dead letter
+    Send(send::Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -115,7 +123,19 @@ pub(super) enum Position {
 /// Runs the verb to its end, or until a signal.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = Client::new(&args.service_url, &args.login, Environment::system())?;
+    let rest = |at: &At| {
+        // The default would be another cluster than the one that is meant.
+        let is_local = [LOCAL_URL, "pulsar://localhost:6650"].contains(&args.service_url.as_str());
+        ensure!(
+            is_local || at.admin_url.is_some(),
+            "this works over HTTP: name the HTTP port of {} with --admin-url",
+            args.service_url
+        );
+        at.rest(&args.login)
+    };
     let outcome = match args.verb {
+        Verb::Browse(browse) => block_in_place(|| browse::run(&rest(&browse.at)?, browse)),
+        Verb::Send(send) => block_in_place(|| send::run(&rest(&send.at)?, send)),
         Verb::Produce(args) => produce(&client, args).await,
         Verb::Consume(args) => consume(&client, args).await,
     };
@@ -179,7 +199,8 @@ fn payloads(args: &ProduceArgs) -> anyhow::Result<Vec<Bytes>> {
     if file.as_os_str() == "-" {
         return lines(std::io::stdin().lock()).context("standard input");
     }
-    let source = std::fs::File::open(file).with_context(|| format!("file {}", file.display()))?;
+    let source =
+        std::fs::File::open(file).with_context(|| format!("cannot read --file {}", file.display()))?;
     lines(source).with_context(|| format!("file {}", file.display()))
 }
 

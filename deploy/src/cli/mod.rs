@@ -6,27 +6,33 @@
 mod admin;
 mod bookie;
 mod broker;
+mod browse;
+mod bundle;
 mod client;
+mod context;
+mod doctor;
 mod memory;
 mod metadata;
 mod perf;
 mod runtime;
 mod security;
+mod send;
 mod standalone;
 mod token;
 mod units;
+mod usage;
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::builder::Resettable;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::{output, settings};
+use crate::{contexts, output, settings};
 
 /// The whole command line.
 #[derive(Debug, Parser)]
@@ -47,10 +53,17 @@ pub(crate) enum Command {
     Bookie(bookie::Args),
     /// Administer a cluster: the nouns and verbs of pulsar-admin
     Admin(admin::Args),
-    /// Publish or receive messages by hand
+    /// Publish, receive, search and edit messages by hand
     Client(client::Args),
     /// Measure throughput and latency
     Perf(perf::Args),
+    /// Check this machine and a cluster, and tell the cure for what is wrong
+    Doctor(doctor::Args),
+    /// Write one archive for a bug report, without messages and secrets
+    Bundle(bundle::Args),
+    /// Save addresses and credentials of clusters under names
+    #[command(subcommand)]
+    Context(context::Verb),
     /// Make keys and tokens for authentication
     #[command(subcommand)]
     Token(token::Verb),
@@ -76,55 +89,30 @@ impl Command {
 /// A command line that cannot be run (or only asked for help).
 #[derive(Debug)]
 pub(crate) enum Refused {
-    /// Clap's own answer: help, version, or a usage error.
-    Usage(clap::Error),
-    /// A usage error in what stands for a flag: an environment variable or the config file, named here.
-    Value(String, clap::Error),
-    /// A flag whose value is nothing, as of a script's variable that is not set.
-    Empty(String),
-    /// The config file cannot be used.
-    Settings(settings::SettingsError),
+    /// Clap's own answer: help or version.
+    Help(clap::Error),
+    /// What is wrong with a word, or with the variable or setting that stands for one, and what to do.
+    Usage(String),
+    /// The config file or the context cannot be used.
+    Settings(anyhow::Error),
 }
 
 impl Refused {
-    /// Prints the reason (help goes to stdout as it is, an error is one line on stderr) and tells the exit code:
-    /// 0 for help, 2 for a usage error as is custom, 1 for the rest.
+    /// Prints the reason (help as it is, an error as one line on stderr) and tells the exit code:
+    /// 0 for help that was asked for, 2 for a usage error as is custom, 1 for the rest.
     pub(crate) fn report(&self) -> ExitCode {
         match self {
-            Refused::Usage(error) if !error.use_stderr() => {
-                let _ = error.print();
-                ExitCode::SUCCESS
+            Refused::Help(help) => {
+                let _ = help.print();
+                ExitCode::from(if help.use_stderr() { 2 } else { 0 })
             }
-            Refused::Usage(error) => {
-                use clap::error::ErrorKind;
-                if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-                    let _ = error.print();
-                } else {
-                    output::error(&format!("{}: see --help", usage_in_one_line(&error.to_string())));
-                }
+            Refused::Usage(line) => {
+                output::error(line);
                 ExitCode::from(2)
             }
-            Refused::Value(origin, error) => {
-                output::error(&format!("{origin}: {}: see --help", usage_in_one_line(&error.to_string())));
-                ExitCode::from(2)
-            }
-            Refused::Empty(flag) => {
-                output::error(&format!("--{flag} has an empty value: give one, or leave the flag out"));
-                ExitCode::from(2)
-            }
-            Refused::Settings(error) => {
-                output::error(&error.to_string());
-                ExitCode::FAILURE
-            }
+            Refused::Settings(error) => fail(error),
         }
     }
-}
-
-/// Clap's message is a paragraph; its first block says what is wrong, the rest repeats the usage.
-fn usage_in_one_line(message: &str) -> String {
-    let block = message.split("\n\n").next().unwrap_or(message);
-    let words = block.split_whitespace().collect::<Vec<_>>().join(" ");
-    words.strip_prefix("error: ").map(str::to_owned).unwrap_or(words)
 }
 
 /// Prints a failure as the one line the contract promises and gives its exit code.
@@ -154,24 +142,31 @@ pub(crate) fn parse(
     environment: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Command, Refused> {
     let command = without_empty_variables(Cli::command(), &environment);
+    let command = contexts::layered(command, arguments, &environment).map_err(Refused::Settings)?;
     let layered = settings::layered(command, arguments, environment).map_err(Refused::Settings)?;
-    let matches = match layered.command.clone().try_get_matches_from(arguments) {
-        Ok(matches) => matches,
-        Err(error) => {
-            let origin = match error.get(ContextKind::InvalidArg) {
-                Some(ContextValue::String(flag)) => layered.origin(flag, arguments),
-                _ => None,
-            };
-            return Err(match origin {
-                Some(origin) => Refused::Value(origin.to_owned(), error),
-                None => Refused::Usage(error),
-            });
+    let refuse = |error: clap::Error| {
+        if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+            return Refused::Help(error);
         }
+        let line = usage::explain(&error, Cli::command(), arguments);
+        let origin =
+            error.get(ContextKind::InvalidArg).and_then(|flag| layered.origin(&flag.to_string(), arguments));
+        Refused::Usage(origin.map(|origin| format!("{origin}: {line}")).unwrap_or(line))
     };
+    let matches = layered.command.clone().try_get_matches_from(arguments).map_err(refuse)?;
     match empty_flag(&matches) {
-        Some(flag) => Err(Refused::Empty(flag)),
-        None => Cli::from_arg_matches(&matches).map(|cli| cli.command).map_err(Refused::Usage),
+        Some(flag) => {
+            Err(Refused::Usage(format!("--{flag} has an empty value: give one, or leave the flag out")))
+        }
+        None => Cli::from_arg_matches(&matches).map(|cli| cli.command).map_err(refuse),
     }
+}
+
+/// A line for each variable of this process that looks like a setting of the command and is none.
+pub(crate) fn misspelt_variables(command: &str) -> Vec<String> {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let names: Vec<_> = names.filter(|name| name.starts_with("MAGNETAR_")).collect();
+    if names.is_empty() { Vec::new() } else { settings::misspelt(&Cli::command(), command, &names) }
 }
 
 /// Variables that clap reads itself would count with nothing in them too.
@@ -209,6 +204,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Admin(args) => admin::run(args).await,
         Command::Client(args) => client::run(args).await,
         Command::Perf(args) => perf::run(args).await,
+        Command::Doctor(args) => return doctor::run(args).await,
+        Command::Bundle(args) => bundle::run(args).await,
+        Command::Context(verb) => context::run(verb),
         Command::Token(verb) => token::run(verb),
         Command::Completions { shell } => completions(shell),
     }?;
@@ -269,11 +267,10 @@ mod tests {
     #[test]
     fn a_bad_value_from_any_layer_is_one_clear_line() {
         let environment = |name: &str| (name == "MAGNETAR_STANDALONE_BROKER_PORT").then(|| "many".into());
-        let Err(Refused::Value(origin, error)) = parse(&words("magnetar standalone"), environment) else {
+        let Err(Refused::Usage(line)) = parse(&words("magnetar standalone"), environment) else {
             panic!("accepted a port that is no number");
         };
-        assert_eq!(origin, "MAGNETAR_STANDALONE_BROKER_PORT");
-        let line = usage_in_one_line(&error.to_string());
+        assert!(line.starts_with("MAGNETAR_STANDALONE_BROKER_PORT: "), "{line}");
         assert!(line.contains("'many'") && line.contains("--broker-port"), "{line}");
         assert!(!line.contains('\n') && !line.starts_with("error"), "{line}");
     }
@@ -292,7 +289,9 @@ mod tests {
         let args = standalone("magnetar standalone", &environment);
         assert_eq!((args.advertise, args.broker_port, &args.cluster[..]), (None, 6650, "blue"));
         let typed = ["magnetar", "standalone", "--cluster", ""].map(OsString::from);
-        assert!(matches!(parse(&typed, |_| None), Err(Refused::Empty(flag)) if flag == "cluster"));
+        assert!(
+            matches!(parse(&typed, |_| None), Err(Refused::Usage(line)) if line.starts_with("--cluster has an empty"))
+        );
         let message = ["magnetar", "client", "produce", "t", "-m", ""].map(OsString::from);
         assert!(parse(&message, |_| Some(OsString::new())).is_ok(), "a message may be empty");
     }
@@ -306,7 +305,7 @@ mod tests {
 
     #[test]
     fn help_names_defaults_and_environment_variables() {
-        let Err(Refused::Usage(help)) = parse(&words("magnetar standalone --help"), |_| None) else {
+        let Err(Refused::Help(help)) = parse(&words("magnetar standalone --help"), |_| None) else {
             panic!("--help was not answered");
         };
         let text = help.to_string();

@@ -101,7 +101,7 @@ fn inspect(file: &Path) -> Result<()> {
     let read = fs::File::open(file).and_then(|file| file.take(1 << 20).read_to_string(&mut token));
     read.context("read the file with the token")?;
     let mut said = tokens::inspect(token.trim_start_matches('\u{feff}').trim())
-        .context("this is no signed JSON Web Token")?;
+        .context("this is no signed JSON Web Token; `magnetar token create` makes one")?;
     if let Some(end) = said["claims"]["exp"].as_i64() {
         said["expiresInSeconds"] =
             end.saturating_sub_unsigned(SystemClock::default().unix_ms() / 1000).into();

@@ -15,10 +15,12 @@ pub(crate) enum ClientError {
     #[error("{0}")]
     Credentials(String),
     /// The TLS handshake failed.
-    #[error("TLS with {address}: {reason}: check the port, the host's name and --tls-ca")]
+    #[error("TLS with {address}: {}", of_tls(.reason))]
     Tls { address: String, reason: String },
     /// No connection.
-    #[error("connection to {address}: {reason}: is the broker running there?")]
+    #[error(
+        "connection to {address}: {reason}: is the broker running there? Name another with --service-url"
+    )]
     Connect { address: String, reason: String },
     /// The connection ended; what was in flight may or may not have been stored.
     #[error("connection to the broker lost: {0}")]
@@ -33,7 +35,7 @@ pub(crate) enum ClientError {
     #[error("no answer from the broker within {0} s")]
     Timeout(u64),
     /// A message above the broker's limit.
-    #[error("a message of {size} bytes is larger than the broker's limit of {max}")]
+    #[error("a message of {size} bytes is larger than the broker's limit of {max}; split it up")]
     TooLarge { size: usize, max: usize },
     /// The broker said something that makes no sense.
     #[error("protocol violation: {0}")]
@@ -45,5 +47,12 @@ impl ClientError {
     pub(super) fn refused(code: i32, message: String) -> Self {
         let error = ServerError::try_from(code).unwrap_or(ServerError::UnknownError);
         Self::Refused { error, message }
+    }
+}
+
+fn of_tls(reason: &String) -> String {
+    match crate::login::lacks_tls(reason) {
+        true => "it answers without TLS; use pulsar://, or the broker's --broker-tls-port".into(),
+        false => format!("{reason}: check the port, the host's name and --tls-ca"),
     }
 }

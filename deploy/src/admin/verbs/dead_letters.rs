@@ -1,6 +1,7 @@
 //! `admin namespaces …` and `admin topics …` about dead letters: verbs of our own.
 
 use anyhow::Result;
+use magnetar_broker::browse::Id;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, TOPIC};
@@ -26,6 +27,12 @@ fn policy(values: &Values) -> Result<Option<Value>> {
     Ok(Some(policy))
 }
 
+fn chosen(values: &Values) -> Result<Option<Value>> {
+    let message = |text: &str| Ok(json!({ "id": text.parse::<Id>().map_err(anyhow::Error::msg)? }));
+    let messages = values.all("messageId").into_iter().map(message).collect::<Result<Vec<_>>>()?;
+    Ok((!messages.is_empty()).then(|| json!({ "messages": messages })))
+}
+
 const SET: &str = "Let the broker put messages aside that are given back too often";
 const SHOW: &str = "When messages are put aside, and where";
 const REMOVE: &str = "Deliver messages as often as they are given back";
@@ -45,7 +52,12 @@ pub(super) const OF_TOPICS: &[Verb] = &[
     post(
         "replay-dead-letters",
         "/{topic}/subscription/{subscription}/replayDeadLetters",
-        &[TOPIC, SUBSCRIPTION],
+        &[
+            TOPIC,
+            SUBSCRIPTION,
+            option("messageId", Some('m'), "Only these, as `client browse` names them").many(),
+        ],
         "Move what a subscription of a dead-letter topic holds back to where it came from",
-    ),
+    )
+    .body(chosen),
 ];

@@ -133,7 +133,11 @@ fn retention(values: &Values) -> Result<Option<Value>> {
 fn backlog_quota(values: &Values) -> Result<Option<Value>> {
     let size = values.find("limit").map_or(Ok(-1), bytes)?;
     let time = values.find("limitTime").map_or(Ok(-1), seconds)?;
-    Ok(Some(json!({"limitSize": size, "limitTime": time, "policy": values.get("policy")?})))
+    let policy = values.get("policy")?;
+    // A broker would hold producers for any other word.
+    let known = ["producer_request_hold", "producer_exception", "consumer_backlog_eviction"];
+    anyhow::ensure!(known.contains(&policy), "'{policy}' is no policy of a quota: use {}", known.join(", "));
+    Ok(Some(json!({"limitSize": size, "limitTime": time, "policy": policy})))
 }
 
 fn persistence(values: &Values) -> Result<Option<Value>> {

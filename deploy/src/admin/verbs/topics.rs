@@ -17,7 +17,18 @@ fn partitions(values: &Values) -> Result<Option<Value>> {
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list", "/persistent/{namespace}", &[NAMESPACE], "Topics of a namespace"),
+    get(
+        "list",
+        "/persistent/{namespace}",
+        &[
+            Arg { required: false, ..NAMESPACE },
+            option("sort", None, "By size, backlog, rate or age, with figures; without a namespace, of all"),
+            option("limit", None, "How many are listed with --sort [default: 50]"),
+        ],
+        "Topics of a namespace",
+    )
+    .or("sort", "/{namespace:or-all}/summary")
+    .query(&[("sort", "sort"), ("limit", "limit")]),
     get(
         "list-partitioned-topics",
         "/persistent/{namespace}/partitioned",

@@ -18,12 +18,12 @@ use crate::cli::metadata;
 /// The store that the flags name, which must be a cluster's: in another one nothing is lost, drained or known.
 async fn connect(args: metadata::Args) -> anyhow::Result<(SharedMetadata, Environment)> {
     let env = Environment::system();
-    let config = crate::metadata::Settings::from(args).config("bookie tool")?;
-    let store = crate::metadata::connect(&config, &env).await?;
+    let settings = crate::metadata::Settings::from(args);
+    let store = crate::metadata::connect(&settings, "bookie tool", &env).await?;
     anyhow::ensure!(
         store.get(layout::INSTANCE_ID).await?.is_some(),
         "the metadata store {} holds no cluster: name the one that the bookies use with --metadata",
-        config.endpoints.join(",")
+        settings.address()
     );
     Ok((store, env))
 }

@@ -6,30 +6,18 @@
 //! The flag `--broker-port` of role `standalone` is `MAGNETAR_STANDALONE_BROKER_PORT` in the environment and
 //! `broker-port` (or `broker_port`) in the file's table `[standalone]`.
 
+mod file;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::OsStr;
+use magnetar_common::text::similar;
+
+pub(crate) use file::{File, typed};
 
 /// The subcommands that read environment and file.
 pub(crate) const ROLES: [&str; 3] = ["standalone", "broker", "bookie"];
-
-/// Why a config file cannot be used. Each text is one line that says what to do.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SettingsError {
-    /// The file cannot be read.
-    #[error("config file {}: {source}: name a readable TOML file with --config", path.display())]
-    Unreadable { path: PathBuf, source: std::io::Error },
-    /// The file is not TOML.
-    #[error("config file {}: {reason}: correct it", path.display())]
-    Malformed { path: PathBuf, reason: String },
-    /// The file names a table or key that no flag has.
-    #[error("config file {}: unknown setting '{name}': see --help for the names", path.display())]
-    Unknown { path: PathBuf, name: String },
-    /// A value is of a kind that no flag takes.
-    #[error("config file {}: '{name}' must be a string, a number, a bool or a list of them", path.display())]
-    Kind { path: PathBuf, name: String },
-}
 
 /// A command whose flags have the defaults that environment and file hold.
 pub(crate) struct Layered {
@@ -56,7 +44,7 @@ pub(crate) fn layered(
     command: clap::Command,
     arguments: &[OsString],
     environment: impl Fn(&str) -> Option<OsString>,
-) -> Result<Layered, SettingsError> {
+) -> anyhow::Result<Layered> {
     let Some(role) = arguments.get(1).and_then(|word| ROLES.into_iter().find(|role| word == role)) else {
         return Ok(Layered::bare(command));
     };
@@ -83,8 +71,10 @@ pub(crate) fn layered(
                 return arg;
             }
             let variable = variable(role, &id);
-            let from_file = values.iter().find(|(key, _)| *key == id).map(|(_, value)| value.clone());
-            let from_file = from_file.map(|value| (value, format!("{role}.{id} in {}", file.path.display())));
+            let from_file = values
+                .iter()
+                .find(|setting| setting.id == id)
+                .map(|setting| (OsStr::from(&setting.value), setting.place.clone()));
             let value =
                 environment(&variable).map(|value| (OsStr::from(value), variable.clone())).or(from_file);
             let help = format!("{} [env: {variable}]", arg.get_help().cloned().unwrap_or_default());
@@ -107,7 +97,7 @@ fn variable(role: &str, id: &str) -> String {
 }
 
 /// The value of `--flag value` or `--flag=value`; the last one wins, as in clap.
-fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString> {
+pub(crate) fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString> {
     let mut value = None;
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
@@ -121,65 +111,39 @@ fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString> {
     value
 }
 
-/// A parsed config file; empty when none was named.
-#[derive(Default)]
-struct File {
-    path: PathBuf,
-    tables: toml::Table,
-}
-
-impl File {
-    fn load(path: PathBuf) -> Result<Self, SettingsError> {
-        let text = match std::fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(source) => return Err(SettingsError::Unreadable { path, source }),
+/// Of these variables those that nothing reads although they look like settings of the command `word`, a line each. They stop
+/// nothing: surroundings have variables of their own.
+pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Vec<String> {
+    let Some(command) = root.find_subcommand(word) else { return Vec::new() };
+    let (own, all): (_, Vec<_>) = (variables(command), root.get_subcommands().flat_map(variables).collect());
+    let prefix = variable(word, "");
+    // Kubernetes makes several for each service.
+    let is_of_service = |name: &str| {
+        ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part))
+            || std::env::var(name).is_ok_and(|value| value.starts_with("tcp://"))
+    };
+    let line = |name: &String| {
+        let known = own.iter().filter_map(|known| known.strip_prefix("MAGNETAR_"));
+        let typed = name.strip_prefix("MAGNETAR_")?;
+        let ending = format!("_{}", name.strip_prefix(&prefix).unwrap_or(typed));
+        let slip =
+            similar(typed, known.clone().filter(|known| known.len() <= typed.len() + 2)).first().copied();
+        let hint = match known.clone().find(|known| known.ends_with(&ending)).or(slip) {
+            Some(near) => format!("did you mean MAGNETAR_{near}?"),
+            None => name.starts_with(&prefix).then(|| format!("`magnetar {word} --help` names them"))?,
         };
-        match text.parse::<toml::Table>() {
-            Ok(tables) => Ok(Self { path, tables }),
-            Err(error) => {
-                let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
-                let reason = format!("line {line}: {}", error.message());
-                Err(SettingsError::Malformed { path, reason })
-            }
-        }
-    }
-
-    /// The settings of one role as (flag id, value). Tables of other roles may stand in the same file.
-    fn values(&self, role: &str, known: &[String]) -> Result<Vec<(String, OsStr)>, SettingsError> {
-        let unknown = |name: String| SettingsError::Unknown { path: self.path.clone(), name };
-        if let Some(stranger) = self.tables.keys().find(|key| !ROLES.contains(&key.as_str())) {
-            return Err(unknown(stranger.clone()));
-        }
-        let Some(section) = self.tables.get(role) else { return Ok(Vec::new()) };
-        let Some(section) = section.as_table() else { return Err(unknown(role.to_owned())) };
-        let mut values = Vec::new();
-        for (key, value) in section {
-            let name = format!("{role}.{key}");
-            let id = key.replace('-', "_");
-            if id == "config" || !known.contains(&id) {
-                return Err(unknown(name));
-            }
-            let text = text(value).ok_or(SettingsError::Kind { path: self.path.clone(), name })?;
-            if !text.is_empty() {
-                values.push((id, OsStr::from(text)));
-            }
-        }
-        Ok(values)
-    }
+        Some(format!("{name} is no setting, and is passed over; {hint}"))
+    };
+    names.iter().filter(|name| !all.contains(name) && !is_of_service(name)).filter_map(line).collect()
 }
 
-/// A value as it would be typed behind its flag; lists are joined with commas.
-fn text(value: &toml::Value) -> Option<String> {
-    match value {
-        toml::Value::String(text) => Some(text.clone()),
-        toml::Value::Integer(number) => Some(number.to_string()),
-        toml::Value::Float(number) => Some(number.to_string()),
-        toml::Value::Boolean(flag) => Some(flag.to_string()),
-        toml::Value::Array(items) => {
-            items.iter().map(text).collect::<Option<Vec<_>>>().map(|list| list.join(","))
-        }
-        toml::Value::Datetime(_) | toml::Value::Table(_) => None,
-    }
+fn variables(command: &clap::Command) -> Vec<String> {
+    let role = Some(command.get_name()).filter(|name| ROLES.contains(name));
+    let of = |arg: &clap::Arg| match arg.get_env() {
+        Some(name) => name.to_str().map(str::to_owned),
+        None => Some(variable(role?, arg.get_id().as_str())),
+    };
+    command.get_arguments().filter_map(of).chain(command.get_subcommands().flat_map(variables)).collect()
 }
 
 #[cfg(test)]

@@ -1,0 +1,32 @@
+//! A summary's topics as a table.
+
+use magnetar_broker::survey::{Row, Summary};
+use magnetar_common::text::{age, count, printable, size};
+
+use super::output::aligned;
+
+pub(super) fn table(summary: &Summary) -> String {
+    let head = ["TOPIC", "SIZE", "BACKLOG", "OLDEST", "IN/S", "OUT/S", "CONSUMERS"].map(String::from).into();
+    let total = Row { name: format!("all {}", count(summary.total.topics)), usage: summary.total };
+    let lines: Vec<_> = [head].into_iter().chain(summary.topics.iter().chain([&total]).map(cells)).collect();
+    let mut text = aligned(&lines);
+    if summary.unmeasured > 0 {
+        text += &format!("\n{} more topics are not measured yet", count(summary.unmeasured));
+    }
+    for broker in summary.brokers.iter().filter(|broker| broker.error.is_some()) {
+        text += &format!("\nbroker {} does not answer: its topics are missing", broker.id);
+    }
+    text
+}
+
+fn cells(Row { name, usage }: &Row) -> Vec<String> {
+    vec![
+        printable(name),
+        size(usage.storage_size),
+        count(usage.msg_backlog),
+        if usage.msg_backlog > 0 { age(usage.backlog_age_seconds) } else { "-".into() },
+        format!("{:.1}", usage.msg_rate_in),
+        format!("{:.1}", usage.msg_rate_out),
+        count(usage.consumers),
+    ]
+}

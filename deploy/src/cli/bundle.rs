@@ -1,0 +1,120 @@
+//! `magnetar bundle`: one archive for a bug report.
+//!
+//! It takes only what is listed here. Messages, properties and files of keys are never read, and of settings only numbers and
+//! switches are kept: any text could be a secret in the wrong place.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use flate2::write::GzEncoder;
+use magnetar_common::clock::{Clock, SystemClock};
+
+use super::{doctor, units};
+use crate::admin::topic_path;
+use crate::output::{self, Status};
+use crate::settings;
+
+const OF_THE_BROKER: [(&str, &str); 5] = [
+    ("overview.json", "/admin/v2/broker-stats/overview?limit=200"),
+    ("metrics.txt", "/metrics/summary"),
+    ("process.json", "/admin/v2/broker-stats/mbeans"),
+    ("configuration.json", "/admin/v2/brokers/configuration/runtime"),
+    ("racks.json", "/admin/v2/bookies/racks-info"),
+];
+const OF_A_TOPIC: [&str; 3] = ["why", "timeline", "internalStats"];
+const OF_THE_MACHINE: [&str; 4] = ["/proc/version", "/proc/loadavg", "/proc/meminfo", "/proc/self/limits"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The archive to write; it must not exist
+    #[arg(default_value = "magnetar-bundle.tar.gz")]
+    file: PathBuf,
+    /// Add the ledgers and cursors of this topic or partition; may be given more than once
+    #[arg(long)]
+    topic: Vec<String>,
+    /// Add the settings of this file, without their texts
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    doctor: doctor::Args,
+}
+
+pub(super) async fn run(args: Args) -> Result<()> {
+    let (rest, mut status) = (args.doctor.rest()?, Status::default());
+    let mut calls = Vec::from(OF_THE_BROKER.map(|(name, path)| (name.to_owned(), path.to_owned())));
+    for (number, topic) in (1..).zip(&args.topic) {
+        let path = topic_path(topic)?;
+        calls
+            .extend(OF_A_TOPIC.map(|call| (format!("topic-{number}/{call}.json"), format!("{path}/{call}"))));
+    }
+    let machine = OF_THE_MACHINE.map(|path| std::fs::read_to_string(path).unwrap_or_default()).join("\n");
+    let mut files =
+        vec![("machine.txt".to_owned(), machine), ("settings.txt".into(), settings(args.config)?)];
+    let mut findings = format!("magnetar {}\n", env!("CARGO_PKG_VERSION"));
+    status.show("checking");
+    args.doctor
+        .examine(|finding| {
+            findings += &format!("{finding}\n");
+            Ok(())
+        })
+        .await?;
+    let mut missing = 0;
+    for (name, path) in calls {
+        status.show(&format!("asking for {name}"));
+        match tokio::task::block_in_place(|| rest.text(&path)) {
+            Ok(text) => files.push((name, text)),
+            Err(error) => {
+                missing += 1;
+                findings += &format!("{name} is missing: {error}\n");
+            }
+        }
+    }
+    files.push(("doctor.txt".into(), findings.split(' ').map(without_login).collect::<Vec<_>>().join(" ")));
+    status.clear();
+    let name = args.file.display();
+    File::create_new(&args.file)
+        .and_then(|file| write(file, &files))
+        .with_context(|| format!("cannot write {name}; name a new file"))?;
+    output::print(&format!(
+        "{name} has {} files ({missing} could not be had). It names hosts and topics, and holds no message or secret",
+        files.len()
+    ))
+}
+
+fn settings(config: Option<PathBuf>) -> Result<String> {
+    let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let mut all: Vec<_> = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect();
+    all.retain(|(name, _)| name.starts_with("MAGNETAR_"));
+    for (role, table) in config.map(settings::File::load).transpose()?.unwrap_or_default().tables {
+        let values = table.as_table().into_iter().flatten();
+        all.extend(
+            values.map(|(key, value)| (format!("{role}.{key}"), settings::typed(value).unwrap_or_default())),
+        );
+    }
+    let line = |(name, value): (String, String)| {
+        let is_plain =
+            value.parse::<bool>().is_ok() || units::bytes(&value).is_ok() || units::duration(&value).is_ok();
+        let is_secret =
+            ["pass", "secret", "token", "key"].iter().any(|word| name.to_lowercase().contains(word));
+        format!("{name} = {}\n", if is_plain && !is_secret { &value } else { "(left out)" })
+    };
+    Ok(all.into_iter().map(line).collect())
+}
+
+/// Errors repeat a URL as it was typed, perhaps with a password.
+fn without_login(word: &str) -> &str {
+    word.rsplit('@').next().unwrap_or(word)
+}
+
+fn write(file: File, files: &[(String, String)]) -> std::io::Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(file, flate2::Compression::default()));
+    for (name, text) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o644);
+        header.set_mtime(SystemClock::default().unix_ms() / 1000);
+        archive.append_data(&mut header, format!("magnetar-bundle/{name}"), text.as_bytes())?;
+    }
+    archive.into_inner()?.finish().map(drop)
+}

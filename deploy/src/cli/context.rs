@@ -1,0 +1,71 @@
+//! `magnetar context`: saves, lists and chooses contexts.
+
+use anyhow::Result;
+
+use crate::admin::Rest;
+use crate::contexts::Contexts;
+use crate::login::Login;
+use crate::{output, surroundings};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Verb {
+    /// Save a cluster's addresses and credentials under a name, in place of what it had
+    Set {
+        /// Name of the context
+        name: String,
+        /// Its REST, e.g. https://broker:8443
+        #[arg(long, value_name = "URL")]
+        admin_url: String,
+        /// Its port for clients, e.g. pulsar+ssl://broker:6651
+        #[arg(long, value_name = "URL")]
+        service_url: String,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Have the tools use a context from now on
+    Use {
+        /// Name of the context; without one, none is used
+        name: Option<String>,
+    },
+    /// The saved contexts; a star marks the one in use
+    List,
+    /// Forget a context
+    Remove {
+        /// Name of the context
+        name: String,
+    },
+}
+
+pub(super) fn run(verb: Verb) -> Result<()> {
+    let mut contexts = Contexts::load(&surroundings::variable)?;
+    match verb {
+        Verb::List => return list(&contexts),
+        Verb::Set { name, admin_url, service_url, login } => {
+            let mut flags = login.flags()?;
+            Rest::new(&admin_url, login)?;
+            flags.extend([("admin-url".into(), admin_url), ("service-url".into(), service_url)]);
+            contexts.saved.insert(name, flags);
+        }
+        Verb::Use { name } => {
+            name.as_ref().map(|name| contexts.find(name)).transpose()?;
+            contexts.current = name;
+        }
+        Verb::Remove { name } => {
+            contexts.find(&name)?;
+            contexts.saved.remove(&name);
+            contexts.current.take_if(|current| *current == name);
+        }
+    }
+    contexts.save()
+}
+
+fn list(contexts: &Contexts) -> Result<()> {
+    contexts.saved.iter().try_for_each(|(name, flags)| {
+        let mark = if contexts.current.as_ref() == Some(name) { '*' } else { ' ' };
+        output::print(
+            &flags
+                .iter()
+                .fold(format!("{mark} {name} "), |line, (flag, value)| format!("{line} --{flag} {value}")),
+        )
+    })
+}

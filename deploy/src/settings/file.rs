@@ -1,0 +1,126 @@
+//! The config file: TOML with a table for each role. Every refusal names the file and the line.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, anyhow, bail};
+use magnetar_common::text::did_you_mean;
+use toml::de::DeTable;
+
+use super::ROLES;
+
+/// Empty when none was named.
+#[derive(Default)]
+pub(crate) struct File {
+    path: PathBuf,
+    text: String,
+    pub(crate) tables: toml::Table,
+}
+
+pub(super) struct Setting {
+    /// Of its flag.
+    pub(super) id: String,
+    /// As it would be typed behind the flag.
+    pub(super) value: String,
+    pub(super) place: String,
+}
+
+impl File {
+    pub(crate) fn load(path: PathBuf) -> Result<File> {
+        let name = format!("config file {}", path.display());
+        let bytes = std::fs::read(&path)
+            .map_err(|error| anyhow!("{name}: {error}: name a readable TOML file with --config"))?;
+        let text = decode(&bytes)
+            .map_err(|line| anyhow!("{name}, line {line}: it is in another encoding; save it as UTF-8"))?;
+        let tables = text.parse().map_err(|error: toml::de::Error| {
+   let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
+   anyhow!("{name}, line {line}: {}; write TOML: a line such as [standalone], then name = \"text\" or name = 1", error.message())
+  })?;
+        Ok(File { path, text, tables })
+    }
+
+    /// The settings of one role, whose flags have the ids `known`. Tables of other roles may stand in the same file.
+    pub(super) fn values(&self, role: &str, known: &[String]) -> Result<Vec<Setting>> {
+        for (key, value) in &self.tables {
+            if !ROLES.contains(&key.as_str()) && value.is_table() {
+                let hint =
+                    did_you_mean(key, ROLES).unwrap_or_else(|| format!("use [{}]", ROLES.join("], [")));
+                bail!("{}: unknown table '{key}'; {hint}", self.place(key, None));
+            }
+            if !value.is_table() && (key == role || !ROLES.contains(&key.as_str())) {
+                bail!(
+                    "{}: '{key}' stands outside a table; put a line [{role}] above it",
+                    self.place(key, None)
+                );
+            }
+        }
+        let names: Vec<_> =
+            known.iter().filter(|id| *id != "config").map(|id| id.replace('_', "-")).collect();
+        let mut settings = Vec::new();
+        for (key, value) in self.tables.get(role).and_then(toml::Value::as_table).into_iter().flatten() {
+            let (name, place) = (key.replace('_', "-"), self.place(role, Some(key)));
+            if !names.contains(&name) {
+                let hint = did_you_mean(&name, names.iter().map(String::as_str));
+                bail!(
+                    "{place}: unknown setting '{role}.{key}'; {}",
+                    hint.unwrap_or(format!("`magnetar {role} --help` has the names"))
+                );
+            }
+            let Some(value) = typed(value) else {
+                bail!("{place}: '{role}.{key}' must be a string, a number, a bool or a list of them")
+            };
+            settings.extend((!value.is_empty()).then(|| Setting { id: key.replace('-', "_"), value, place }));
+        }
+        Ok(settings)
+    }
+
+    fn place(&self, outer: &str, inner: Option<&str>) -> String {
+        let offset = DeTable::parse(&self.text).ok().and_then(|root| {
+            let (key, table) = root.get_ref().get_key_value(outer)?;
+            Some(
+                inner
+                    .and_then(|inner| table.get_ref().get(inner))
+                    .map_or(key.span(), |value| value.span())
+                    .start,
+            )
+        });
+        format!(
+            "config file {}, line {}",
+            self.path.display(),
+            line_at(self.text.as_bytes(), offset.unwrap_or(0))
+        )
+    }
+}
+
+/// UTF-8, or UTF-16 as PowerShell writes it. An old code page cannot be told from another: the error is the line that shows it.
+fn decode(bytes: &[u8]) -> Result<String, usize> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        _ => {
+            return str::from_utf8(bytes)
+                .map(str::to_owned)
+                .map_err(|error| line_at(bytes, error.valid_up_to()));
+        }
+    };
+    let (pairs, []) = bytes.as_chunks() else { return Err(1) };
+    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
+    text.ok().filter(|text| !text.contains('\0')).ok_or(1)
+}
+
+fn line_at(text: &[u8], offset: usize) -> usize {
+    text[..offset].split(|byte| *byte == b'\n').count()
+}
+
+/// Lists are joined with commas.
+pub(crate) fn typed(value: &toml::Value) -> Option<String> {
+    match value {
+        toml::Value::String(text) => Some(text.clone()),
+        toml::Value::Integer(number) => Some(number.to_string()),
+        toml::Value::Float(number) => Some(number.to_string()),
+        toml::Value::Boolean(flag) => Some(flag.to_string()),
+        toml::Value::Array(items) => {
+            items.iter().map(typed).collect::<Option<Vec<_>>>().map(|list| list.join(","))
+        }
+        toml::Value::Datetime(_) | toml::Value::Table(_) => None,
+    }
+}
