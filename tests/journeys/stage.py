@@ -1,0 +1,166 @@
+"""A broker of a suite's own, the command line and the REST pointed at it, and the official client."""
+
+import contextlib
+import json
+import os
+import pathlib
+import queue
+import shlex
+import socket
+import subprocess
+import tempfile
+import time
+import unittest
+import urllib.error
+import urllib.request
+
+import pulsar
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+BINARY = os.path.abspath(os.environ.get("MAGNETAR_BIN", ROOT / "target/debug/magnetar"))
+TOPICS = "/admin/v2/persistent/public/default"
+# Bounds what should take a moment, on a busy machine.
+SOON = 60
+
+
+def wait_for(condition, what=lambda: ""):
+    """Asks again and again until it gives something."""
+    give_up = time.monotonic() + SOON
+    while not (found := condition()):
+        assert time.monotonic() < give_up, f"never: {what()}"
+        time.sleep(0.05)
+    return found
+
+
+def receive(consumer, count):
+    return [consumer.receive(SOON * 1000) for _ in range(count)]
+
+
+class Stage(contextlib.ExitStack):
+    """A folder, and the processes that run in it until it is closed."""
+
+    def __init__(self):
+        super().__init__()
+        self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "TMPDIR": str(self.folder)}
+        self.token = None
+
+    def spawn(self, line, program=BINARY, stderr=subprocess.PIPE, **variables):
+        process = subprocess.Popen(
+            [program, *shlex.split(line)], cwd=self.folder, env=self.variables | variables, text=True,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, errors="surrogateescape")
+        self.enter_context(process)
+        self.callback(process.kill)
+        return process
+
+    def attempt(self, line, **variables):
+        process = self.spawn(line, **variables)
+        printed, said = process.communicate(timeout=5 * SOON)
+        return subprocess.CompletedProcess(line, process.returncode, printed, said)
+
+    def run(self, line, **variables):
+        done = self.attempt(line, **variables)
+        assert done.returncode == 0, done
+        return done.stdout
+
+    def serve(self, line):
+        """Starts a role; `told` has the addresses of its ready line."""
+        with open(self.folder / "log", "a") as log:
+            process = self.spawn(line, stderr=log)
+        process.told = dict(word.split("=", 1) for word in process.stdout.readline().split() if "=" in word)
+        assert process.told, (self.folder / "log").read_text()
+        return process
+
+    def broker(self, line="standalone"):
+        """Starts the broker that everything else here talks to."""
+        self.process = self.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        self.http, self.service = self.process.told["http"], self.process.told["broker"]
+        self.variables |= {"MAGNETAR_ADMIN_URL": self.http, "MAGNETAR_CLIENT_SERVICE_URL": self.service}
+        login = self.token and pulsar.AuthenticationToken(self.token)
+        logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(self.folder / "client.log"))
+        self.client = pulsar.Client(self.service, login, logger=logger)
+        self.callback(self.client.shutdown)
+        return self
+
+    def secured(self):
+        """A standalone with tokens. `root` is a superuser, and `shop` administers the tenant of that name."""
+        self.run("token keys . --algorithm HS256")
+        self.token, self.variables["MAGNETAR_TOKEN_FILE"] = self.token_of("root"), "root.jwt"
+        self.broker("standalone --auth-token-secret secret.key --superusers root")
+        self.run("admin tenants create shop --allowed-clusters standalone --admin-roles shop")
+        self.run("admin namespaces create shop/eu")
+        return self
+
+    def token_of(self, role, flags=""):
+        token = self.run(f"token create {role} --key secret.key --algorithm HS256 {flags}").strip()
+        (self.folder / f"{role}.jwt").write_text(token)
+        return token
+
+    def closed_port(self):
+        """A port of our own on which nothing listens."""
+        held = self.enter_context(socket.socket())
+        held.bind(("127.0.0.1", 0))
+        return held.getsockname()[1]
+
+    def open(self, path, body=None, token=None, headers=()):
+        """With a body it is a POST. A refusal is an answer like any other."""
+        headers = {"x-requested-with": "test", **dict(headers)}
+        if token := token or self.token:
+            headers["authorization"] = f"Bearer {token}"
+        request = urllib.request.Request(self.http + path, None if body is None else json.dumps(body).encode(), headers)
+        try:
+            return self.enter_context(urllib.request.urlopen(request, timeout=SOON))
+        except urllib.error.HTTPError as refusal:
+            return self.enter_context(refusal)
+
+    def text(self, path, body=None, **options):
+        answer = self.open(path, body, **options)
+        text = answer.read().decode()
+        assert answer.status < 300, f"{path}: {text}"
+        return text
+
+    def admin(self, line):
+        return json.loads(self.run(f"admin {line} --output json") or "null")
+
+    def browse(self, line):
+        return [json.loads(line) for line in self.run(f"client browse {line} --output json").splitlines()]
+
+    def payloads(self, line):
+        return [message["payload"] for message in self.browse(line)]
+
+    def backlog(self, topic, subscription):
+        return self.admin(f"topics stats {topic}")["subscriptions"][subscription]["msgBacklog"]
+
+    def send(self, topic, values, each=lambda number: {}, batch=0, **producing):
+        """Publishes with a producer of its own; `each` gives the options of one message."""
+        if batch:
+            producing |= {"batching_enabled": True, "batching_max_messages": batch, "batching_max_publish_delay_ms": 60_000}
+        producer = self.client.create_producer(topic, block_if_queue_full=True, **producing)
+        results = queue.SimpleQueue()
+        for number, value in enumerate(values):
+            value = value.encode() if isinstance(value, str) else value
+            producer.send_async(value, lambda result, _id: results.put(result), **each(number))
+        producer.flush()
+        assert {results.get(timeout=SOON) for _ in values} == {pulsar.Result.Ok}
+        producer.close()
+
+    def dead_letters(self, topic, values, schema=pulsar.schema.BytesSchema(), **sending):
+        """Has them die in the subscription `s`, and gives its consumer."""
+        self.admin(f"topics set-dead-letter-policy {topic} -c 0 -s s")
+        consumer = self.client.subscribe(topic, "s", pulsar.ConsumerType.Shared, schema=schema)
+        self.send(topic, values, schema=schema, **sending)
+        receive(consumer, len(values))
+        consumer.redeliver_unacknowledged_messages()
+        wait_for(lambda: self.backlog(topic, "s") == 0)
+        return consumer
+
+
+class Case(unittest.TestCase):
+    """Its tests share a standalone that keeps all messages."""
+
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage()).broker()
+        cls.on.admin("namespaces set-retention public/default --time -1 --size -1")

@@ -1,0 +1,96 @@
+"""Two brokers, three bookies and etcd; everything is asked of one broker."""
+
+import json
+import os
+import re
+import subprocess
+import unittest
+import urllib.request
+
+from stage import ROOT, Stage, receive, wait_for
+
+PARTITIONS = 16
+
+
+def named_metrics():
+    """Patterns for every metric in the dashboards and the alert rules."""
+    folder = ROOT / "deploy/monitoring"
+    queries = re.findall(r"expr: (.*)", (folder / "alerts.yaml").read_text())
+    for dashboard in folder.glob("*.json"):
+        queries += [target["expr"] for panel in json.loads(dashboard.read_text())["panels"] for target in panel["targets"]]
+    text = " ".join(queries)
+    bare = re.sub(r'"[^"]*"|\{.*?\}|\[.*?\]|\b(by|on) \(.*?\)|\w+\(', " ", text)
+    return set(re.findall(r"[a-zA-Z]\w*_\w+", bare) + re.findall(r'__name__=~"(.*?)"', text))
+
+
+class Cluster(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        with Stage() as ports:
+            clients, peers = (f"http://127.0.0.1:{ports.closed_port()}" for _ in range(2))
+        flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
+        on.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
+        self.etcd = f"--metadata etcd:{clients}"
+        wait_for(lambda: "holds no cluster" in on.attempt(f"bookie under-replicated {self.etcd}").stderr)
+        local = f"{self.etcd} --bind 127.0.0.1 --http-port 0"
+        self.bookies = [on.serve(f"bookie {local} --port 0 --bookie-id b{n} --journal-dir j{n} --ledger-dir l{n}") for n in range(3)]
+        self.other = on.serve(f"broker {local} --broker-port 0 --lease 20")
+        on.broker(f"broker {self.etcd} --lease 20")
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+
+    def spread(self, topic):
+        self.on.admin(f"topics create-partitioned-topic {topic} -p {PARTITIONS}")
+        owners = {self.on.admin(f"topics lookup {topic}-partition-{n}")["httpUrl"] for n in range(PARTITIONS)}
+        self.assertEqual(len(owners), 2)
+
+    def test_messages_and_figures_of_both_brokers_come_together(self):
+        on, texts = self.on, [f"{number:02}" for number in range(PARTITIONS)]
+        self.spread("t")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", texts)
+        for message in on.browse("t"):
+            on.run(f"client send t --edit {message['id']} -k copy")
+            self.assertIn("no consumer", on.text(f"/console/topic?topic=t-partition-{message['id'].split(':')[2]}"))
+        self.assertEqual(sorted(on.payloads("t --key copy")), texts)
+        self.assertEqual(on.admin("topics why t s")["because"], "in each partition: no consumer is connected; 2 entries wait")
+        wait_for(lambda: on.admin("topics list --sort size")["total"]["msgBacklog"] == on.backlog("t", "s") == 2 * PARTITIONS)
+
+        following = on.spawn(f"client browse t --follow --last 1 -n {2 * PARTITIONS} -o raw")
+        self.assertEqual(sorted(following.stdout.readline().strip() for _ in texts), texts)
+        self.other.terminate()
+        on.send("t", texts)
+        self.assertEqual(sorted(following.stdout.read().split()), texts)
+
+    def test_letters_of_all_partitions_are_replayed_and_counted(self):
+        self.spread("t-s-DLQ")
+        # Some get no letter, and so no subscription.
+        self.on.client.create_producer("t-s-DLQ").close()
+        consumer = self.on.dead_letters("t", [str(number) for number in range(12)])
+        replay = "topics replay-dead-letters t-s-DLQ -s dead-letters"
+        some = ",".join(letter["id"] for letter in self.on.browse("t-s-DLQ -s dead-letters -n 4"))
+        self.assertEqual([self.on.admin(line)["entries"] for line in (f"{replay} -m {some}", replay)], [4, 8])
+        self.assertEqual(sorted(int(message.data()) for message in receive(consumer, 12)), list(range(12)))
+
+    def test_a_missing_bookie_and_a_silent_broker_are_named(self):
+        self.on.admin("topics create-subscription t -s s")
+        self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))
+        self.bookies[0].terminate()
+        wait_for(lambda: "Bookie b0 is away" in self.on.run("admin top"))
+        for line in ("admin topics why t", "admin topics why t s", "admin top"):
+            self.assertIn("needs 3 writable bookies and there are 2", self.on.run(line))
+        self.other.kill()
+        wait_for(lambda: "its topics are missing" in self.on.run("admin topics list --sort size"))
+
+    def test_every_metric_of_the_dashboards_and_alerts_exists(self):
+        self.spread("t")
+        self.on.admin("topics create-subscription t -s s")
+        self.on.send("t", "x" * PARTITIONS)
+        with urllib.request.urlopen(self.bookies[0].told["http"] + "/metrics") as answer:
+            of_bookie = answer.read().decode()
+        self.assertGreater(len(named_metrics()), 20)
+        for path in ("/metrics/", "/metrics/summary"):
+            def missing():
+                scraped = self.on.text(path) + of_bookie
+                return [name for name in named_metrics() if not re.search(f"^{name}[{{ ]", scraped, re.M)]
+
+            wait_for(lambda: not missing(), missing)

@@ -1,0 +1,72 @@
+"""Sorted lists, metrics, `doctor`, `bundle` and contexts."""
+
+import tarfile
+
+from stage import Case, Stage, wait_for
+
+NO_ADDRESSES = {"MAGNETAR_ADMIN_URL": "", "MAGNETAR_CLIENT_SERVICE_URL": ""}
+
+
+class Tools(Case):
+    def test_topics_are_sorted_and_keep_their_figures_out_of_memory(self):
+        on = self.enterContext(Stage()).broker()
+        first = lambda sort: on.admin(f"topics list --sort {sort}")["topics"][0]
+        for topic, values in [("old", "a"), ("large", ["x" * 100_000]), ("long", "x" * 500)]:
+            on.admin(f"topics create-subscription {topic} -s s")
+            on.send(topic, values)
+            wait_for(lambda: first("age")["backlogAgeSeconds"] > 1)
+        firsts = lambda: [first(sort)["name"].rsplit("/", 1)[1] for sort in ("age", "size", "backlog", "rate")]
+        wait_for(lambda: firsts() == ["old", "large", "long", "long"], firsts)
+        on.admin("topics unload long")
+        for path in ("/metrics/", "/metrics/summary"):
+            wait_for(lambda: 'pulsar_broker_msg_backlog{cluster="standalone"} 502' in on.text(path))
+            self.assertRegex(on.text(path), 'pulsar_msg_backlog.*/long"} 500')
+            self.assertIn('pulsar_broker_topics_count{cluster="standalone"} 2', on.text(path))
+        self.assertRegex(on.run("admin topics list public/default --sort backlog --limit 1"), r"/long .* 500 .*\nall 3 .* 502 ")
+
+    def test_the_summary_of_metrics_does_not_grow_with_the_topics(self):
+        self.on.run("perf produce many --topics 400 --messages 400")
+        count = lambda path: self.on.text(path).count("pulsar_storage_size{")
+        self.assertTrue(50 <= count("/metrics/summary") <= 200 < 400 <= count("/metrics/"))
+
+    def test_stats_of_a_partitioned_topic_are_those_of_all_partitions(self):
+        self.on.admin("topics create-partitioned-topic split -p 3")
+        self.on.send("split", "abcdef")
+        self.assertEqual(self.on.admin("topics stats split")["msgInCounter"], 6)
+
+    def test_the_doctor_passes_what_works_and_has_a_cure_for_what_does_not(self):
+        self.assertRegex(self.on.run("doctor"), "(?s)disk +a sync.*open files.*ok +clock.*ok +versions.*ok +storage")
+        taken, closed = self.on.http.rsplit(":", 1)[1], f"127.0.0.1:{self.on.closed_port()}"
+        ill = self.on.attempt(f"doctor --data-dir log --ports {taken} --admin-url http://{closed} --metadata etcd://{closed}")
+        self.assertEqual(ill.returncode, 1)
+        for subject in ("disk", "port", "broker", "etcd"):
+            self.assertRegex(ill.stdout, rf"FAIL +{subject} .*\n +cure: ")
+
+    def test_a_bundle_holds_no_secret(self):
+        on = self.enterContext(Stage()).secured()
+        on.send("bundled", ["hunter2"], lambda _: {"partition_key": "hunter2"}, properties={"password": "hunter2"})
+        (on.folder / "a.toml").write_text('[broker]\nlease = 7\nmetadata = "etcd://u:hunter2@h"\n')
+        said = on.run("bundle --config a.toml --topic bundled --metadata etcd://u:hunter2@h", MAGNETAR_OWN=on.token)
+        self.assertIn("(0 could not be had)", said)
+        with tarfile.open(on.folder / "magnetar-bundle.tar.gz") as archive:
+            text = "".join(archive.extractfile(member).read().decode() for member in archive)
+        wanted = ["broker.lease = 7", "default/bundled", "a test message was stored"]
+        self.assertEqual([part for part in [*wanted, "hunter2", on.token] if part in text], wanted)
+
+    def test_a_context_serves_every_tool_and_its_token_goes_nowhere_else(self):
+        on = self.enterContext(Stage()).secured()
+        on.variables |= NO_ADDRESSES | {"MAGNETAR_TOKEN_FILE": ""}
+        on.run(f"context set live --admin-url {on.http} --service-url {on.service} --token-file root.jwt")
+        on.run("admin topics create-subscription t -s s --context live")
+        on.run("context use live")
+        on.run("client produce t -m hello")
+        self.assertEqual((on.payloads("t"), on.run("context list")[:6]), (["hello"], "* live"))
+        self.assertIn("HTTP 401", on.attempt(f"admin tenants list --admin-url {on.http}").stderr)
+        on.run("context remove live")
+        self.assertEqual(on.run("context list"), "")
+
+    def test_a_configuration_is_read_as_windows_saves_it(self):
+        for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
+            with Stage() as on:
+                (on.folder / "a.toml").write_bytes('# Größe\r\n[standalone]\r\ncluster = "green"\r\n'.encode(encoding))
+                self.assertEqual(on.broker("standalone --config a.toml").admin("clusters list"), ["green"])
