@@ -143,7 +143,8 @@ pub(crate) fn parse(
 ) -> Result<Command, Refused> {
     let command = without_empty_variables(Cli::command(), &environment);
     let command = contexts::layered(command, arguments, &environment).map_err(Refused::Settings)?;
-    let layered = settings::layered(command, arguments, environment).map_err(Refused::Settings)?;
+    let mut layered = settings::layered(command, arguments, environment).map_err(Refused::Settings)?;
+    let command = std::mem::take(&mut layered.command);
     let refuse = |error: clap::Error| {
         if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             return Refused::Help(error);
@@ -153,7 +154,7 @@ pub(crate) fn parse(
             error.get(ContextKind::InvalidArg).and_then(|flag| layered.origin(&flag.to_string(), arguments));
         Refused::Usage(origin.map(|origin| format!("{origin}: {line}")).unwrap_or(line))
     };
-    let matches = layered.command.clone().try_get_matches_from(arguments).map_err(refuse)?;
+    let matches = command.try_get_matches_from(arguments).map_err(refuse)?;
     match empty_flag(&matches) {
         Some(flag) => {
             Err(Refused::Usage(format!("--{flag} has an empty value: give one, or leave the flag out")))
