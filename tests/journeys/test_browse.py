@@ -89,8 +89,18 @@ class Browse(Case):
             files[0].dependency.append(files[0].name)
             files[0].public_dependency.append(len(files[0].dependency) - 1)
 
-        self.on.send("circle", [FIELD], schema=Protobuf(circle))
-        self.assertEqual(len(self.on.browse("circle")), 1)
+        def maps_in_maps(files):
+            option = next(message for message in files[0].message_type if message.name == "Option")
+            option.options.map_entry = True
+            option.field[1].label, option.field[1].type_name = option.field[1].LABEL_REPEATED, ".google.protobuf.Option"
+
+        for name, spoil, shown in [
+            ("circle", circle, "decoded"),
+            ("maps", maps_in_maps, "hex"),
+            ("edition", lambda files: setattr(files[0], "syntax", "editions"), "hex"),
+        ]:
+            self.on.send(name, [FIELD], schema=Protobuf(spoil))
+            self.assertEqual([message["format"] for message in self.on.browse(name)], [shown], name)
 
     def test_a_table_steers_no_terminal_and_raw_is_the_bytes(self):
         odd = [b"\x1b[2J\nnext", b"\xff\x00"]

@@ -9,6 +9,7 @@ mod compatibility;
 mod key_value;
 mod protobuf;
 mod protobuf_json;
+mod protobuf_pool;
 mod same;
 mod strategy;
 

@@ -5,8 +5,14 @@ use std::collections::BTreeMap;
 use magnetar_proto::pulsar::message::decode_base64;
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use serde_json::Value;
+
+const NAME_BYTES_MAX: usize = 1 << 10;
+/// Some 40,000 messages, fields and symbols.
+const NAMES_BYTES_MAX: u64 = 8 << 20;
+/// What one takes beside its name, about.
+const MEMBER_BYTES: u64 = 128;
 
 /// A PROTOBUF_NATIVE schema: the root message's name, and all messages by full name.
 pub(super) struct Schema {
@@ -37,7 +43,32 @@ pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), St
     let root = text("rootMessageTypeName")?.to_owned();
     let set = decode_base64(text("fileDescriptorSet")?.as_bytes()).ok_or("the descriptors are no base64")?;
     let set = FileDescriptorSet::decode(set).map_err(|error| format!("the descriptors: {error}"))?;
-    Ok((root, set))
+    if is_modest(&set) {
+        Ok((root, set))
+    } else {
+        Err("the descriptors have too many or too long names".into())
+    }
+}
+
+/// Whether its full names fit into memory: each repeats those around it.
+pub(super) fn is_modest(set: &FileDescriptorSet) -> bool {
+    let bytes =
+        set.file.iter().map(|file| name_bytes(file.package().len(), &file.message_type, &file.enum_type));
+    bytes.sum::<u64>() < NAMES_BYTES_MAX
+}
+
+fn name_bytes(scope: usize, messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) -> u64 {
+    let cost =
+        |bytes: usize| if bytes > NAME_BYTES_MAX { NAMES_BYTES_MAX } else { bytes as u64 + MEMBER_BYTES };
+    let of_enums = enums.iter().flat_map(|of| of.value.iter().map(|value| value.name()).chain([of.name()]));
+    let of_messages = messages.iter().map(|of| {
+        let scope = scope + 1 + of.name().len();
+        let fields = of.field.iter().map(|field| field.name().len() + field.type_name().len());
+        let members = fields.chain(of.oneof_decl.iter().map(|oneof| oneof.name().len()));
+        members.map(|bytes| cost(scope + bytes)).sum::<u64>()
+            + name_bytes(scope, &of.nested_type, &of.enum_type)
+    });
+    of_enums.map(|name| cost(scope + name.len())).chain(of_messages).sum::<u64>() + cost(scope)
 }
 
 fn collect(scope: &str, messages: Vec<DescriptorProto>, into: &mut BTreeMap<String, DescriptorProto>) {

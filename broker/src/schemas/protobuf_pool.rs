@@ -1,0 +1,88 @@
+//! Makes a client's descriptors safe for `prost-reflect`, which expects those of a compiler: others can overflow its stack, which
+//! ends the process, or make it take gigabytes. It is given only what decoding needs.
+
+use prost_reflect::{Cardinality, DescriptorPool, MessageDescriptor, Value};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, EnumOptions, FieldOptions, FileDescriptorProto, FileDescriptorSet,
+    MessageOptions,
+};
+
+use super::protobuf::is_modest;
+
+const FILES_MAX: usize = 256;
+
+/// `None`: they are too large, not valid, or of an edition.
+pub(super) fn pool(files: FileDescriptorSet) -> Option<DescriptorPool> {
+    let is_known =
+        |file: &FileDescriptorProto| matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3"));
+    if files.file.len() > FILES_MAX || !files.file.iter().all(is_known) || !is_modest(&files) {
+        return None;
+    }
+    let names: Vec<_> = (0..files.file.len()).map(|number| number.to_string()).collect();
+    let bare = files.file.into_iter().zip(&names).map(|(file, name)| FileDescriptorProto {
+        name: Some(name.clone()),
+        // Each imports all, and none publicly: a circle of public imports is followed without end.
+        dependency: names.clone(),
+        package: file.package,
+        syntax: file.syntax,
+        message_type: file.message_type.into_iter().map(bare_message).collect(),
+        enum_type: file.enum_type.into_iter().map(bare_enum).collect(),
+        ..Default::default()
+    });
+    let pool = DescriptorPool::from_file_descriptor_set(FileDescriptorSet { file: bare.collect() }).ok();
+    pool.filter(|pool| pool.all_messages().filter(MessageDescriptor::is_map_entry).all(is_plain_entry))
+}
+
+fn bare_message(mut message: DescriptorProto) -> DescriptorProto {
+    for field in &mut message.field {
+        (field.default_value, field.json_name, field.extendee) = (None, None, None);
+        field.options =
+            field.options.take().map(|options| FieldOptions { packed: options.packed, ..Default::default() });
+    }
+    message.oneof_decl.iter_mut().for_each(|oneof| oneof.options = None);
+    DescriptorProto {
+        name: message.name,
+        field: message.field,
+        oneof_decl: message.oneof_decl,
+        nested_type: message.nested_type.into_iter().map(bare_message).collect(),
+        enum_type: message.enum_type.into_iter().map(bare_enum).collect(),
+        options: message
+            .options
+            .map(|options| MessageOptions { map_entry: options.map_entry, ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+fn bare_enum(mut of: EnumDescriptorProto) -> EnumDescriptorProto {
+    of.value.iter_mut().for_each(|value| value.options = None);
+    let options =
+        of.options.map(|options| EnumOptions { allow_alias: options.allow_alias, ..Default::default() });
+    EnumDescriptorProto { name: of.name, value: of.value, options, ..Default::default() }
+}
+
+/// Maps directly within maps are decoded without a limit of depth.
+fn is_plain_entry(entry: MessageDescriptor) -> bool {
+    let single =
+        |number| entry.get_field(number).filter(|field| field.cardinality() != Cardinality::Repeated);
+    single(2).and(single(1)).is_some_and(|key| Value::default_value(&key.kind()).into_map_key().is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_would_multiply_are_refused() {
+        for (package_bytes, messages, is_taken) in
+            [(100, 100, true), (2_000, 1, false), (1_000, 10_000, false)]
+        {
+            let message = |number| DescriptorProto { name: Some(format!("M{number}")), ..Default::default() };
+            let file = FileDescriptorProto {
+                package: Some("p".repeat(package_bytes)),
+                message_type: (0..messages).map(message).collect(),
+                ..Default::default()
+            };
+            assert_eq!(pool(FileDescriptorSet { file: vec![file] }).is_some(), is_taken);
+        }
+    }
+}
