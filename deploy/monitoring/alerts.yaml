@@ -51,10 +51,10 @@ groups:
         annotations:
           summary: "Backlog quotas keep producers of {{ $labels.instance }} out"
           description: "Consume or clear the backlogs that this names: magnetar admin top"
-      - alert: MagnetarBacklogWithoutConsumer
-        expr: pulsar_storage_backlog_age_seconds > 3600 unless on (topic) (pulsar_consumers_count > 0)
+      - alert: MagnetarOldBacklog
+        expr: pulsar_storage_backlog_age_seconds > 3600
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.topic }} has an old backlog and no consumer"
-          description: "Start a consumer, or unsubscribe."
+          summary: "{{ $labels.topic }} has a backlog that is over an hour old"
+          description: "Ask for the cause: magnetar admin topics why TOPIC SUBSCRIPTION"

@@ -97,8 +97,9 @@ class Stage(contextlib.ExitStack):
         return token
 
     def closed_port(self):
-        """A port of our own on which nothing listens."""
+        """A port of our own on which nothing listens. A server can be told to."""
         held = self.enter_context(socket.socket())
+        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         held.bind(("127.0.0.1", 0))
         return held.getsockname()[1]
 

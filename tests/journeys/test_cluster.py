@@ -26,8 +26,7 @@ def named_metrics():
 class Cluster(unittest.TestCase):
     def setUp(self):
         self.on = on = self.enterContext(Stage())
-        with Stage() as ports:
-            clients, peers = (f"http://127.0.0.1:{ports.closed_port()}" for _ in range(2))
+        clients, peers = (f"http://127.0.0.1:{on.closed_port()}" for _ in range(2))
         flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
         on.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
         self.etcd = f"--metadata etcd:{clients}"
@@ -58,6 +57,7 @@ class Cluster(unittest.TestCase):
         following = on.spawn(f"client browse t --follow --last 1 -n {2 * PARTITIONS} -o raw")
         self.assertEqual(sorted(following.stdout.readline().strip() for _ in texts), texts)
         self.other.terminate()
+        self.other.wait()
         on.send("t", texts)
         self.assertEqual(sorted(following.stdout.read().split()), texts)
 

@@ -132,7 +132,7 @@ class Why(Case):
         self.subscribe()
         self.on.text(f"{TOPICS}/{self.topic}/backlogQuota", {"limitSize": 10, "policy": "producer_request_hold"})
         self.because("nothing can be published.*quota")
-        self.assertIn(f"{self.topic} takes no messages", self.on.run("admin top"))
+        wait_for(lambda: f"{self.topic} takes no messages" in self.on.run("admin top"))
 
     def test_terminated(self):
         self.subscribe()

@@ -1,6 +1,6 @@
 """Times the journeys, and measures what an open console costs: the tables of docs/benchmarks.md#looking-at-messages.
 
-usage: timed.py [search] [letters] [console]    MAGNETAR_BIN names the binary.
+usage: timed.py [search] [letters] [console]    MAGNETAR_BIN names the binary. `search` needs faketime.
 """
 
 import os
@@ -10,7 +10,7 @@ import sys
 import time
 
 from playwright.sync_api import sync_playwright
-from stage import Stage, receive
+from stage import BINARY, Stage, receive
 
 MESSAGES = 10_000_000
 THOUSANDS_OF_TOPICS = 100
@@ -25,12 +25,13 @@ def timed(what, work):
 
 
 def search(on):
-    """Messages of 100 bytes, of which one in the middle is wanted. The broker is started anew, with no file cached."""
+    """Messages of 100 bytes, half of them yesterday's. The broker is started anew, with no file cached."""
     for topic, flags in [("batched", ""), ("unbatched", "--no-batching")]:
         on.admin(f"topics create-subscription {topic} -s s")
         half = f"perf produce {topic} --messages {MESSAGES // 2} --size 100 --keys 100000 --max-outstanding 10000 {flags}"
-        for line in (half, f"client produce {topic} -k order-4711 -m needle", half):
-            on.run(line)
+        for line in (half, f"client produce {topic} -k order-4711 -m needle"):
+            on.run(f"-m --exclude-monotonic -f -1d {BINARY} {line}", program="faketime")
+        on.run(half)
     on.process.terminate()
     on.process.wait()
     os.sync()

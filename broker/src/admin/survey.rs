@@ -125,7 +125,7 @@ async fn summary(
 
 async fn own(service: &Arc<BrokerService>, choice: Choice) -> Option<Summary> {
     let (census, time_ms) = (service.census().await?, service.clock.unix_ms());
-    let summary = service.searches.compute(move || Summary::of(&census, &choice, time_ms)).await?;
+    let summary = service.searches.counting.compute(move || Summary::of(&census, &choice, time_ms)).await?;
     let (id, version) = (brokers::id(service).into(), env!("CARGO_PKG_VERSION").into());
     Some(Summary {
         brokers: vec![Broker { id, version, time_ms, usage: summary.total, error: None }],

@@ -14,15 +14,13 @@ const THREADS: usize = 2;
 #[error("this tenant has {OF_A_TENANT} searches under way at this broker; end one, or try again")]
 pub(crate) struct TooManySearches;
 
+#[derive(Default)]
 pub(crate) struct Searches {
     tenants: Mutex<HashMap<[String; 2], Weak<Semaphore>>>,
-    threads: Arc<Semaphore>,
-}
-
-impl Default for Searches {
-    fn default() -> Self {
-        Searches { tenants: Mutex::default(), threads: Arc::new(Semaphore::new(THREADS)) }
-    }
+    /// For decoding messages.
+    pub(crate) decoding: Threads,
+    /// For summaries of topics: monitoring must not wait for a tenant's messages.
+    pub(crate) counting: Threads,
 }
 
 impl Searches {
@@ -38,13 +36,23 @@ impl Searches {
         tenants.insert(key, Arc::downgrade(&places));
         places.try_acquire_owned().or(Err(TooManySearches))
     }
+}
 
+pub(crate) struct Threads(Arc<Semaphore>);
+
+impl Default for Threads {
+    fn default() -> Self {
+        Threads(Arc::new(Semaphore::new(THREADS)))
+    }
+}
+
+impl Threads {
     /// Computes at a low priority, in its turn. The turn lasts as long as the work, also when the caller leaves.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let turn = Arc::clone(&self.threads).acquire_owned().await.ok()?;
+        let turn = Arc::clone(&self.0).acquire_owned().await.ok()?;
         in_background(move || {
             let _turn = turn;
             work()

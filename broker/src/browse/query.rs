@@ -29,7 +29,7 @@ const NAMES: [&str; 12] = [
 /// Of `from`, `since` and `last` the latest beginning counts; a message must meet every condition.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Query {
-    /// One id, at whose time the other partitions begin; or one for each partition.
+    /// One id, at whose time the other partitions begin unless there is `since`; or one for each partition.
     pub from: Vec<Id>,
     /// `24h`, `2026-01-31`, `2026-01-31T08:15:00Z`.
     pub since: Option<String>,

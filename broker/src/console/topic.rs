@@ -43,6 +43,7 @@ pub(super) async fn show(visit: Visit) -> Content {
         (topic_head(&visit, &topic, "topic"))
         div id=[is_refreshed.then_some("fresh")] {
             (tiles(&figures))
+            @if !is_refreshed { p.muted { "This page asks about too much to refresh itself; reload it." } }
             section.card {
                 h2 { "Publishing" }
                 (publishing)

@@ -39,7 +39,14 @@ pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Respons
 pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) -> Response {
     let Some(census) = service.census().await else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
     let own = Arc::clone(&service);
-    answer(service.searches.compute(move || summary(&own, &census)).await.unwrap_or(Err(std::fmt::Error)))
+    answer(
+        service
+            .searches
+            .counting
+            .compute(move || summary(&own, &census))
+            .await
+            .unwrap_or(Err(std::fmt::Error)),
+    )
 }
 
 fn summary(service: &BrokerService, census: &Census) -> Result<String, std::fmt::Error> {

@@ -86,9 +86,10 @@ fn of_topic(Row { name, usage }: &Row) -> Alert {
         )
     } else {
         let (entries, age) = (count(usage.msg_backlog), age(usage.backlog_age_seconds));
-        alert(
-            format!("{name} has no consumer"),
-            format!("{entries} entries wait, for about {age}; start one, or unsubscribe"),
-        )
+        let (what, cure) = match name.contains("-DLQ") {
+            true => ("has dead letters", "look at them, and replay them"),
+            false => ("has a subscription without a consumer", "start one, or unsubscribe"),
+        };
+        alert(format!("{name} {what}"), format!("{entries} entries wait, for up to {age}; {cure}"))
     }
 }

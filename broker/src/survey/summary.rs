@@ -56,6 +56,8 @@ pub struct Usage {
     pub throttled: u64,
     /// Topics whose backlog quota keeps producers out.
     pub over_quota: u64,
+    /// Topics whose oldest backlog has no consumer.
+    pub unconsumed: u64,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -130,6 +132,7 @@ impl Usage {
             subscriptions: gauges.subscriptions.into(),
             throttled: gauges.is_throttled.into(),
             over_quota: gauges.is_over_quota.into(),
+            unconsumed: (gauges.backlog > 0 && !gauges.is_oldest_consumed).into(),
         }
     }
 
@@ -145,6 +148,7 @@ impl Usage {
         self.subscriptions += other.subscriptions;
         self.throttled += other.throttled;
         self.over_quota += other.over_quota;
+        self.unconsumed += other.unconsumed;
     }
 
     /// Greater is graver; 0 is none.
@@ -152,7 +156,7 @@ impl Usage {
         match self {
             Usage { over_quota: 1.., .. } => u64::MAX,
             Usage { throttled: 1.., .. } => u64::MAX - 1,
-            Usage { consumers: 0, backlog_age_seconds: FORSAKEN_SECONDS.., .. } => self.msg_backlog,
+            Usage { unconsumed: 1.., backlog_age_seconds: FORSAKEN_SECONDS.., .. } => self.msg_backlog,
             _ => 0,
         }
     }

@@ -31,6 +31,8 @@ pub(crate) struct Gauges {
     pub(crate) is_throttled: bool,
     /// A backlog quota keeps producers out.
     pub(crate) is_over_quota: bool,
+    /// The subscription that is furthest behind has a consumer.
+    pub(crate) is_oldest_consumed: bool,
 }
 
 /// What the rooms of a topic tell. Rates and age follow from two of these.

@@ -49,8 +49,10 @@ pub(super) async fn run(args: Args) -> Result<()> {
             .extend(OF_A_TOPIC.map(|call| (format!("topic-{number}/{call}.json"), format!("{path}/{call}"))));
     }
     let machine = OF_THE_MACHINE.map(|path| std::fs::read_to_string(path).unwrap_or_default()).join("\n");
-    let mut files =
-        vec![("machine.txt".to_owned(), machine), ("settings.txt".into(), settings(args.config)?)];
+    let mut files = vec![
+        ("machine.txt".to_owned(), machine),
+        ("settings.txt".into(), settings(args.config).unwrap_or_else(|error| error.to_string())),
+    ];
     let mut findings = format!("magnetar {}\n", env!("CARGO_PKG_VERSION"));
     status.show("checking");
     args.doctor

@@ -75,8 +75,10 @@ pub(crate) fn limits() -> Vec<Finding> {
 /// Whether a role could listen there.
 pub(crate) fn port(port: u16) -> Finding {
     match TcpListener::bind(("127.0.0.1", port)) {
-  Ok(_) => Finding::new("port", format!("{port} is free")),
-  Err(error) => Finding::new("port", format!("{port}: {error}"))
-  .fail(&format!("`ss -ltnp 'sport = {port}'` shows who has it; stop that, or start with --broker-port and --http-port")),
- }
+        Ok(_) => Finding::new("port", format!("{port} is free")),
+        Err(error) => {
+            let cure = format!("stop what `ss -ltnp 'sport = {port}'` shows, or use other ports");
+            Finding::new("port", format!("{port}: {error}")).fail(&cure)
+        }
+    }
 }

@@ -32,9 +32,10 @@ impl File {
         let text = decode(&bytes)
             .map_err(|line| anyhow!("{name}, line {line}: it is in another encoding; save it as UTF-8"))?;
         let tables = text.parse().map_err(|error: toml::de::Error| {
-   let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
-   anyhow!("{name}, line {line}: {}; write TOML: a line such as [standalone], then name = \"text\" or name = 1", error.message())
-  })?;
+            let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
+            let cure = "write TOML: a line such as [standalone], then name = \"text\" or name = 1";
+            anyhow!("{name}, line {line}: {}; {cure}", error.message())
+        })?;
         Ok(File { path, text, tables })
     }
 

@@ -97,7 +97,7 @@ impl Browser {
     }
 
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> AdminResult<T> {
-        let done = self.service.searches.compute(work).await;
+        let done = self.service.searches.decoding.compute(work).await;
         done.ok_or_else(|| AdminError::internal("messages could not be decoded; see the broker's log"))
     }
 }

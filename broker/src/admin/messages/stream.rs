@@ -177,7 +177,7 @@ impl Lines {
         query.from.retain(|from| from.partition == start.partition);
         match next {
             Some(next) => (query.from, query.since, query.last) = (vec![next], None, None),
-            None if query.from.is_empty() => query.since = self.others_since.clone().or(query.since),
+            None if query.from.is_empty() => query.since = query.since.or(self.others_since.clone()),
             None => {}
         }
         let deadline = service.clock.now() + self.patience;

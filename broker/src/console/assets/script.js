@@ -2,6 +2,7 @@
 // All markup comes from the broker. Credentials stay in this tab: without a cookie no other site can use them.
 
 const REFRESH_MS = 2000;
+const PATIENCE_MS = 15000;
 const LIVE_ROWS_MAX = 200;
 const CREDENTIALS = "magnetar-authorization";
 
@@ -16,8 +17,8 @@ function call(url, options) {
   return fetch(url, { ...options, headers: { "x-requested-with": "console", ...(authorization && { authorization }) } });
 }
 
-async function load(url) {
-  const answer = await call(url, { signal: visit.signal });
+async function load(url, signal = visit.signal) {
+  const answer = await call(url, { signal });
   return new DOMParser().parseFromString(await answer.text(), "text/html");
 }
 
@@ -48,7 +49,8 @@ const isInUse = (part) => part.querySelector(":focus-visible") || !getSelection(
 async function refresh() {
   const part = byId("live") ?? byId("fresh");
   if (!part || document.hidden || !byId("refresh").checked || isInUse(part)) return;
-  const page = await load(part.dataset.next ?? location.href);
+  const signal = AbortSignal.any([visit.signal, AbortSignal.timeout(PATIENCE_MS)]);
+  const page = await load(part.dataset.next ?? location.href, signal);
   const fresh = page.getElementById(part.id);
   if (!fresh) throw new Error(page.getElementById("reason")?.textContent ?? "reload the page");
   if (part.id === "live") {

@@ -62,7 +62,10 @@ impl Subscriptions {
             sample.messages_out += subscription.counters.out.messages;
             if let backlog @ 1.. = subscription.backlog(list) {
                 let first = list.next_after(subscription.cursor.mark_delete());
-                sample.oldest = Some(sample.oldest.map_or(first, |oldest| oldest.min(first)));
+                if sample.oldest.is_none_or(|oldest| first < oldest) {
+                    (sample.oldest, sample.gauges.is_oldest_consumed) =
+                        (Some(first), !subscription.consumers.is_empty());
+                }
                 sample.gauges.backlog += backlog;
                 sample.gauges.is_throttled |= subscription.resumes_at.is_some();
             }
