@@ -153,8 +153,12 @@ impl Broker {
         let binary = Front::Binary(Default::default(), Arc::default());
         let binary =
             Acceptor::new(&service, binary, &stop_accepting, &connections).run(ports.binary, ports.quic);
-        let http = Front::Http(crate::console::beside(crate::admin::router(Arc::clone(&service))));
-        let http = Acceptor::new(&service, http, &stop_accepting, &http_connections).run(ports.http, None);
+        let (served, stop, gate) = (Arc::clone(&service), stop_accepting.clone(), http_connections.clone());
+        // Routes take milliseconds to build, and the start need not wait: their port is bound already.
+        let http = async move {
+            let front = Front::Http(crate::console::beside(crate::admin::router(Arc::clone(&served))));
+            Acceptor::new(&served, front, &stop, &gate).run(ports.http, None).await;
+        };
         let accepting = [tokio::spawn(binary), tokio::spawn(http)];
         if let Some(idle) = service.config.idle_topics {
             tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
