@@ -35,6 +35,7 @@ pub(crate) struct Contexts {
 
 impl Contexts {
     pub(crate) fn load(environment: &impl Fn(&str) -> Option<OsString>) -> Result<Contexts> {
+        let environment = |name| environment(name).filter(|value| !value.is_empty());
         let home = || environment("HOME").map(|home| PathBuf::from(home).join(".config"));
         let Some(folder) = environment("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home) else {
             return Ok(Contexts::default());
@@ -86,8 +87,9 @@ pub(crate) fn layered(
     let Some(tool) = arguments.get(1).and_then(|word| TOOLS.into_iter().find(|tool| word == tool)) else {
         return Ok(command);
     };
-    let given =
-        |(flag, variable): (&str, &str)| flag_value(arguments, flag).or_else(|| environment(variable));
+    let given = |(flag, variable): (&str, &str)| {
+        flag_value(arguments, flag).or_else(|| environment(variable)).filter(|value| !value.is_empty())
+    };
     let named = given(("--context", "MAGNETAR_CONTEXT")).map(|name| name.to_string_lossy().into_owned());
     let verb = arguments
         .iter()

@@ -39,6 +39,7 @@ impl Page {
         for entry in std::fs::read_dir(root().join("docs"))? {
             names.push(format!("docs/{}", entry?.file_name().to_string_lossy()));
         }
+        names.retain(|name| name.ends_with(".md"));
         names.sort();
         let read = |name: String| {
             let text = std::fs::read_to_string(root().join(&name)).with_context(|| name.clone())?;

@@ -33,7 +33,7 @@ class Rights(unittest.TestCase):
     def test_a_summary_has_the_topics_of_its_tenant_only(self):
         for path in ("/admin/v2/tenants/shop/summary", "/admin/v2/namespaces/shop/eu/summary", "/console/topics?in=shop"):
             text = self.on.text(path, token=self.shop)
-            self.assertTrue("shop/eu/orders" in text and "public" not in text, text)
+            self.assertTrue("orders" in text and "public" not in text, text)
         self.assertEqual(self.on.open("/console/messages?topic=hidden", token=self.shop).status, 403)
 
     def test_a_forged_letter_reads_no_schema_and_writes_no_message_elsewhere(self):

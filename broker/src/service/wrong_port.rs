@@ -55,7 +55,7 @@ pub(super) async fn check(mut stream: Stream, served: Served, broker: &Owner) ->
         return Some(Stream { reader: Box::new(Cursor::new(first).chain(stream.reader)), ..stream });
     };
     let reason = format!("this port is for {scheme}://; {}", right_port(spoken, broker));
-    tracing::info!(peer = stream.peer, reason, "a client has dialled the wrong port");
+    tracing::warn!(peer = stream.peer, reason, "a client has dialled the wrong port");
     let tell = async {
         stream.writer.write_all(&answer(spoken, reason)).await?;
         stream.writer.shutdown().await?;
