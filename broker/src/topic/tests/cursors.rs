@@ -44,7 +44,7 @@ async fn acknowledgements_without_an_answer_are_written_after_a_while_and_at_clo
     let quietly = |position| Acks { cumulative: false, entries: whole(&[position]) };
     // It writes its gauges once more.
     topic.subscriptions().await.unwrap();
-    world.clock.advance(std::time::Duration::from_secs(5));
+    world.clock.advance(Duration::from_secs(5));
     until("its gauges are written", || async { !topic.last_gauges(Default::default()).1 }).await;
     topic.subscriptions().await.unwrap();
     assert!(world.clock.sleepers() <= 1, "an idle topic needs no timer but that of its ledger's age");
