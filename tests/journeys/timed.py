@@ -68,7 +68,7 @@ def console(on):
     on.spawn("perf consume busy")
     on.spawn("perf produce busy --rate 20000 --size 128 --duration 1000")
     # Until the caches of broker and bookie are full.
-    time.sleep(3 * TURN_SECONDS)
+    time.sleep(30)
     before = usage(on.process)[1]
     found = timed("which topic fills the disk", lambda: on.admin("topics list --sort size"))
     assert found["topics"][0]["name"].endswith("/busy") and found["total"]["topics"] > THOUSANDS_OF_TOPICS * 1000, found["total"]

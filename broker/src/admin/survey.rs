@@ -125,7 +125,13 @@ async fn summary(
 
 async fn own(service: &Arc<BrokerService>, choice: Choice) -> Option<Summary> {
     let (census, time_ms) = (service.census().await?, service.clock.unix_ms());
-    let summary = service.searches.counting.compute(move || Summary::of(&census, &choice, time_ms)).await?;
+    let is_of_operator = choice.tenant.is_none() && choice.namespace.is_none();
+    let count = move || Summary::of(&census, &choice, time_ms);
+    // An operator needs the answer most when the cores are busy.
+    let summary = match is_of_operator {
+        true => tokio::task::spawn_blocking(count).await.ok()?,
+        false => service.searches.counting.compute(count).await?,
+    };
     let (id, version) = (brokers::id(service).into(), env!("CARGO_PKG_VERSION").into());
     Some(Summary {
         brokers: vec![Broker { id, version, time_ms, usage: summary.total, error: None }],

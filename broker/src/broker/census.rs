@@ -1,5 +1,6 @@
 //! The gauges of every topic of this broker, in memory or not. A large census is used for a time that grows with its cost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,22 @@ const AT_A_TIME: usize = 64;
 #[derive(Default)]
 pub(crate) struct Census {
     pub(crate) topics: Vec<(TopicName, Gauges)>,
+    /// For each of them the number of its tenant: reading 100,000 names takes far longer than adding up their gauges.
+    pub(crate) tenant_of: Vec<usize>,
+    pub(crate) tenants: BTreeMap<String, usize>,
     /// So many of them, at the front, are in memory.
     pub(crate) loaded: usize,
     /// Topics without figures: their last owner did not close them, and their turn to be opened has not come.
     pub(crate) unmeasured: Vec<TopicName>,
+}
+
+impl Census {
+    fn push(&mut self, topic: &TopicName, gauges: Gauges) {
+        let (tenant, next) = (topic.namespace().tenant(), self.tenants.len());
+        let number = self.tenants.get(tenant).copied();
+        self.tenant_of.push(number.unwrap_or_else(|| *self.tenants.entry(tenant.into()).or_insert(next)));
+        self.topics.push((topic.clone(), gauges));
+    }
 }
 
 /// With the time until which it is used. Locked while the next one is made.
@@ -61,12 +74,14 @@ impl BrokerService {
     fn count(&self, census: &mut Census) -> Vec<(usize, Handle)> {
         let (now, mut stale) = (self.clock.now(), Vec::new());
         census.topics.clear();
+        census.tenant_of.clear();
+        census.tenants.clear();
         census.unmeasured.clear();
         self.topics.each_loaded(|topic, handle| {
             if !handle.is_closed() && !is_heartbeat(topic) {
                 let (gauges, is_stale) = handle.last_gauges(now);
                 stale.extend(is_stale.then(|| (census.topics.len(), handle.clone())));
-                census.topics.push((topic.clone(), gauges));
+                census.push(topic, gauges);
             }
         });
         census.loaded = census.topics.len();
@@ -74,7 +89,7 @@ impl BrokerService {
             _ if self.topics.get(topic).is_some()
                 || !self.ownership.is_owned(topic)
                 || is_heartbeat(topic) => {}
-            Some(figures) => census.topics.push((topic.clone(), figures.gauges())),
+            Some(figures) => census.push(topic, figures.gauges()),
             None => census.unmeasured.push(topic.clone()),
         });
         stale

@@ -195,11 +195,13 @@ impl Summary {
         let row = |at: usize| Row { name: census.topics[at].0.to_string(), usage: usage(at) };
         let chosen: Vec<usize> =
             (0..census.topics.len()).filter(|at| choice.takes(&census.topics[*at].0)).collect();
-        let (mut total, mut tenants) = (Usage::default(), BTreeMap::<&str, Usage>::new());
+        let (mut total, mut tenants) = (Usage::default(), vec![Usage::default(); census.tenants.len()]);
         for at in &chosen {
-            tenants.entry(census.topics[*at].0.namespace().tenant()).or_default().add(&usage(*at));
+            tenants[census.tenant_of[*at]].add(&usage(*at));
         }
-        tenants.values().for_each(|usage| total.add(usage));
+        tenants.iter().for_each(|usage| total.add(usage));
+        let tenants =
+            census.tenants.iter().map(|(name, number)| Row { name: name.clone(), usage: tenants[*number] });
         let troubles =
             chosen.iter().map(|at| (usage(*at).trouble(), *at)).filter(|(trouble, _)| *trouble > 0);
         Summary {
@@ -208,7 +210,7 @@ impl Summary {
                 .map(row)
                 .collect(),
             troubled: greatest(troubles, TROUBLED_MAX).map(row).collect(),
-            tenants: tenants.into_iter().map(|(name, usage)| Row { name: name.into(), usage }).collect(),
+            tenants: tenants.filter(|row| row.usage.topics > 0).collect(),
             brokers: Vec::new(),
             unmeasured: census.unmeasured.iter().filter(|topic| choice.takes(topic)).count() as u64,
         }
