@@ -169,13 +169,16 @@ impl Sending {
             last_add_confirmed: entry.last_add_confirmed,
             length: entry.length,
         };
-        let sealed = self.digest.seal(&header, &entry.payload);
+        let prefix = entry.prefix.as_deref().unwrap_or_default();
+        let sealed = self.digest.seal_parts(&header, prefix, &entry.payload);
         let sealed = sealed.as_ref();
-        if self.heads.capacity() < sealed.len() * 4 {
+        if self.heads.capacity() < sealed.len() * 4 + prefix.len() {
             self.heads_bytes = (self.heads_bytes * 2).clamp(HEADS_BYTES_MIN, HEADS_BYTES_MAX);
             self.heads.reserve(self.heads_bytes);
         }
-        v2::encode_add_header(&self.master_key, self.flags, sealed, entry.payload.len(), &mut self.heads);
+        let carried_bytes = prefix.len() + entry.payload.len();
+        v2::encode_add_header(&self.master_key, self.flags, sealed, carried_bytes, &mut self.heads);
+        self.heads.extend_from_slice(prefix);
         let head = self.heads.split().freeze();
         self.last_head = Some((entry.id, head.clone()));
         head

@@ -90,6 +90,11 @@ impl Writer {
     /// While as many bytes wait to be acknowledged as [`ClientConfig::ledger_bytes_max`](crate::ClientConfig) allows, the
     /// error is [`LedgerError::Busy`]; every other error is final.
     pub fn append(&mut self, payload: Bytes) -> Result<EntryId, AppendError> {
+        self.append_parts(None, payload)
+    }
+
+    /// [`append`](Self::append) for an entry that begins with a short `prefix`. Readers get both as one.
+    pub fn append_parts(&mut self, prefix: Option<Bytes>, payload: Bytes) -> Result<EntryId, AppendError> {
         let in_flight_bytes = self.in_flight_bytes();
         // An entry alone is always taken, however large.
         if in_flight_bytes > 0 && in_flight_bytes + payload.len() > self.client.config().ledger_bytes_max {
@@ -97,7 +102,7 @@ impl Writer {
             let error = LedgerError::Busy { ledger: self.id, in_flight_bytes, awaiting_metadata };
             return Err(AppendError { error, payload });
         }
-        match self.machine.append(payload.clone()) {
+        match self.machine.append_parts(prefix, payload.clone()) {
             Ok(id) => {
                 self.sending.count(&self.machine);
                 self.act();

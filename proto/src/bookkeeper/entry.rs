@@ -137,10 +137,17 @@ impl Digest {
 
     /// Header and digest of an entry. The entry body is these bytes followed by the payload, unchanged.
     pub fn seal(&self, header: &BodyHeader, payload: &[u8]) -> Sealed {
+        self.seal_parts(header, &[], payload)
+    }
+
+    /// [`seal`](Self::seal) for a payload in two parts.
+    pub fn seal_parts(&self, header: &BodyHeader, prefix: &[u8], payload: &[u8]) -> Sealed {
         let encoded = header.encode();
         let mut bytes = [0; HEADER_BYTES + MAX_DIGEST_BYTES];
         bytes[..HEADER_BYTES].copy_from_slice(&encoded);
-        let digest_bytes = self.write(&[&encoded, payload], &mut bytes[HEADER_BYTES..]);
+        let parts: &[&[u8]] =
+            if prefix.is_empty() { &[&encoded, payload] } else { &[&encoded, prefix, payload] };
+        let digest_bytes = self.write(parts, &mut bytes[HEADER_BYTES..]);
         Sealed { bytes, len: HEADER_BYTES + digest_bytes }
     }
 

@@ -348,7 +348,7 @@ impl State {
 
 /// The request to keep an entry. Its bytes are the model's to make up again: they must be those that the writer gave it.
 fn add(bookie: u8, asker: u8, slot: usize, generation: u8, entry: &PendingEntry, recovery: bool) -> Message {
-    let PendingEntry { id, payload: bytes, length, last_add_confirmed } = entry;
+    let PendingEntry { id, prefix: _, payload: bytes, length, last_add_confirmed } = entry;
     assert!(*bytes == payload(*id) && *length == id.0 + 1, "another entry than was appended");
     let what = What::Add { generation, id: *id, last_add_confirmed: *last_add_confirmed, recovery };
     Message { bookie, asker: Some(asker), slot: slot as u8, what }

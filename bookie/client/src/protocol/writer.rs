@@ -57,6 +57,8 @@ pub enum Action {
 pub struct PendingEntry {
     /// Its id.
     pub id: EntryId,
+    /// The beginning of what it carries, where that is in two parts.
+    pub prefix: Option<Bytes>,
     /// What it carries.
     pub payload: Bytes,
     /// Payload bytes of the ledger up to and including it.
@@ -157,12 +159,21 @@ impl WriterMachine {
 
     /// Takes an entry and gives its id, unless the writer has failed.
     pub fn append(&mut self, payload: Bytes) -> Result<EntryId, WriterFailure> {
-        let length = self.length + payload.len() as u64;
-        self.append_at(payload, length)
+        self.append_parts(None, payload)
+    }
+
+    /// As [`append`](Self::append), for an entry in two parts.
+    pub fn append_parts(&mut self, prefix: Option<Bytes>, payload: Bytes) -> Result<EntryId, WriterFailure> {
+        let length = self.length + (prefix.as_ref().map_or(0, Bytes::len) + payload.len()) as u64;
+        self.push(prefix, payload, length)
     }
 
     /// As [`append`](Self::append), with the ledger's length up to and including the entry as its first writer told it.
     pub fn append_at(&mut self, payload: Bytes, length: u64) -> Result<EntryId, WriterFailure> {
+        self.push(None, payload, length)
+    }
+
+    fn push(&mut self, prefix: Option<Bytes>, payload: Bytes, length: u64) -> Result<EntryId, WriterFailure> {
         if let State::Failed(failure) = self.state {
             return Err(failure);
         }
@@ -170,7 +181,7 @@ impl WriterMachine {
         self.next = id.next();
         self.length = length;
         let last_add_confirmed = self.recovered_from.unwrap_or(self.confirmed);
-        let entry = PendingEntry { id, payload, length, last_add_confirmed };
+        let entry = PendingEntry { id, prefix, payload, length, last_add_confirmed };
         for slot in self.quorum.write_set(id) {
             self.actions.push_back(Action::Send { slot, entry: entry.clone() });
         }
