@@ -1,4 +1,4 @@
-//! Wire and record formats of Apache Pulsar and Apache BookKeeper, as sans-IO codecs: bytes in, typed values out, and back.
+//! Wire and record formats of Apache Pulsar, Kafka and BookKeeper, as sans-IO codecs: bytes in, typed values out, and back.
 //!
 //! Called by every other crate. It must never know about sockets, files, clocks, tasks or any state of a
 //! broker or bookie. A decoded value is well-formed, not necessarily true.
@@ -10,6 +10,7 @@
 pub mod bookkeeper;
 pub mod checksum;
 pub mod ids;
+pub mod kafka;
 pub mod pulsar;
 mod read_buffer;
 

@@ -115,7 +115,7 @@ pub fn build(metadata: &MessageMetadata, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
-fn take_broker_metadata(rest: &mut Bytes) -> Result<Option<Bytes>, EntryError> {
+pub(super) fn take_broker_metadata(rest: &mut Bytes) -> Result<Option<Bytes>, EntryError> {
     if !rest.starts_with(&MAGIC_BROKER_METADATA.to_be_bytes()) {
         return Ok(None);
     }

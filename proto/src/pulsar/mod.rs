@@ -9,6 +9,7 @@ pub mod command;
 pub mod entry;
 pub mod frame;
 pub mod message;
+pub mod stamp;
 
 pub use command::Command;
 

@@ -1,0 +1,260 @@
+//! A record batch of magic 2.
+//!
+//! ```text
+//!  0 baseOffset i64 |  8 length i32 | 12 leaderEpoch i32 | 16 magic i8 | 17 crc32c u32 | 21 attributes i16
+//! 23 lastOffsetDelta i32 | 27 baseTimestamp i64 | 35 maxTimestamp i64 | 43 producerId i64 | 51 producerEpoch i16
+//! 53 baseSequence i32 | 57 count i32 | 61 records, perhaps compressed
+//! ```
+//! The checksum covers everything from the attributes on, so a batch gets its offset when it is read.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::record::{self, Record};
+use crate::checksum::crc32c;
+
+/// Bytes in front of the records.
+pub const HEADER_BYTES: usize = 61;
+
+const LENGTH_AT: usize = 8;
+const LEADER_EPOCH_AT: usize = 12;
+const MAGIC_AT: usize = 16;
+const CHECKSUM_AT: usize = 17;
+const ATTRIBUTES_AT: usize = 21;
+const MAX_TIMESTAMP_AT: usize = 35;
+
+const MAGIC: u8 = 2;
+const CODEC: i16 = 0b111;
+const APPEND_TIME: i16 = 1 << 3;
+const TRANSACTIONAL_OR_CONTROL: i16 = 0b11 << 4;
+
+/// A compressed batch is not looked into, and its count costs readers memory.
+const RECORDS_MAX: i32 = 1 << 20;
+
+/// How the records are compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the protocol's names")]
+pub enum Codec {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+/// The place of a batch among those of an idempotent producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sequence {
+    /// Not negative.
+    pub producer_id: i64,
+    /// Rises when the producer begins to count anew.
+    pub epoch: i16,
+    /// Number of the first record. After `i32::MAX` comes 0.
+    pub first: i32,
+}
+
+/// What a batch says of itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// Of the records.
+    pub codec: Codec,
+    /// Every record has `max_timestamp`, which a broker has set.
+    pub is_append_time: bool,
+    /// Times of records count from here; in ms since 1970.
+    pub base_timestamp: i64,
+    /// The latest of them.
+    pub max_timestamp: i64,
+    /// `None`: the producer is not idempotent.
+    pub sequence: Option<Sequence>,
+    /// Records, and offsets that the batch takes. At least 1.
+    pub count: u32,
+}
+
+/// The bytes are no batch that is stored here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BatchError {
+    /// Damaged on its way: sending it again may help.
+    #[error("the checksum of the batch is wrong")]
+    Checksum,
+    /// It says what is wrong.
+    #[error("invalid record batch: {0}")]
+    Invalid(&'static str),
+}
+
+impl Header {
+    /// Reads the header of exactly one batch as a producer makes it. Verifies neither checksum nor records.
+    pub fn read(batch: &[u8]) -> Result<Header, BatchError> {
+        let invalid = |what| Err(BatchError::Invalid(what));
+        if batch.len() < HEADER_BYTES || batch[MAGIC_AT] != MAGIC {
+            return invalid("it is too short, or of a format older than Kafka 0.11");
+        }
+        if (&batch[LENGTH_AT..]).get_u32() as usize != batch.len() - LEADER_EPOCH_AT {
+            return invalid("a partition takes exactly one whole batch in a request");
+        }
+        let mut rest = &batch[ATTRIBUTES_AT..];
+        let (attributes, last_offset_delta) = (rest.get_i16(), rest.get_i32());
+        let (base_timestamp, max_timestamp) = (rest.get_i64(), rest.get_i64());
+        let sequence = Sequence { producer_id: rest.get_i64(), epoch: rest.get_i16(), first: rest.get_i32() };
+        let count = rest.get_i32();
+        let codecs = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
+        let Some(&codec) = codecs.get((attributes & CODEC) as usize) else {
+            return invalid("its compression is unknown");
+        };
+        if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
+            return invalid("transactions are not part of Magnetar");
+        }
+        if !(1..=RECORDS_MAX).contains(&count) || last_offset_delta != count - 1 {
+            return invalid("it must have 1 to 1048576 records, and an offset for each");
+        }
+        let sequence = Some(sequence).filter(|sequence| sequence.producer_id >= 0);
+        if sequence.is_some_and(|sequence| sequence.epoch < 0 || sequence.first < 0) {
+            return invalid("it has a producer id, but no epoch or no sequence");
+        }
+        let is_append_time = attributes & APPEND_TIME != 0;
+        Ok(Header {
+            codec,
+            is_append_time,
+            base_timestamp,
+            max_timestamp,
+            sequence,
+            count: count.unsigned_abs(),
+        })
+    }
+}
+
+/// Checks a producer's batch, as far as that is possible without decompressing it.
+pub fn verify(batch: &[u8]) -> Result<Header, BatchError> {
+    let header = Header::read(batch)?;
+    if (&batch[CHECKSUM_AT..]).get_u32() != crc32c(&batch[ATTRIBUTES_AT..]) {
+        return Err(BatchError::Checksum);
+    }
+    if header.codec == Codec::None {
+        record::verify(&header, &batch[HEADER_BYTES..], false)?;
+    }
+    Ok(header)
+}
+
+/// An uncompressed batch that takes the offsets up to `last_offset_delta`, also those without a record. The same records give the
+/// same bytes.
+pub fn build(records: &[Record], last_offset_delta: u32) -> Bytes {
+    let base_timestamp = records.first().map_or(-1, |record| record.timestamp);
+    let mut out =
+        BytesMut::with_capacity(HEADER_BYTES + records.iter().map(Record::bytes_max).sum::<usize>());
+    out.put_bytes(0, LEADER_EPOCH_AT);
+    out.put_i32(-1);
+    out.put_u8(MAGIC);
+    // The checksum, and no attribute.
+    out.put_bytes(0, 6);
+    out.put_u32(last_offset_delta);
+    out.put_i64(base_timestamp);
+    out.put_i64(records.iter().map(|record| record.timestamp).max().unwrap_or(-1));
+    // No producer, epoch or sequence.
+    out.put_bytes(0xff, 14);
+    out.put_u32(records.len() as u32);
+    records.iter().for_each(|record| record.write(base_timestamp, &mut out));
+    sealed(out)
+}
+
+/// A copy of a verified batch in which every record has this time.
+pub fn with_append_time(batch: &[u8], unix_ms: i64) -> Bytes {
+    let mut out = BytesMut::from(batch);
+    out[ATTRIBUTES_AT + 1] |= APPEND_TIME as u8;
+    (&mut out[MAX_TIMESTAMP_AT..]).put_i64(unix_ms);
+    sealed(out)
+}
+
+/// Appends what stands before the magic, with this offset and without a leader epoch, and gives the rest of the batch.
+pub(super) fn place(offset: i64, batch: &Bytes, out: &mut BytesMut) -> Bytes {
+    out.put_i64(offset);
+    out.put_slice(&batch[LENGTH_AT..LEADER_EPOCH_AT]);
+    out.put_i32(-1);
+    batch.slice(MAGIC_AT..)
+}
+
+fn sealed(mut batch: BytesMut) -> Bytes {
+    let (length, checksum) = (batch.len() - LEADER_EPOCH_AT, crc32c(&batch[ATTRIBUTES_AT..]));
+    (&mut batch[LENGTH_AT..]).put_u32(length as u32);
+    (&mut batch[CHECKSUM_AT..]).put_u32(checksum);
+    batch.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// As kafka-python writes it.
+    const WRITTEN: &str = "00000000000000000000004d0000000002ad2886d50000000000010000018bcfe568000000018bcfe56805\
+        ffffffffffffffffffffffffffff0000000224000000046b310476310402680231026802321000\
+        0a020104763200";
+
+    fn written() -> Bytes {
+        (0..WRITTEN.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&WRITTEN[at..at + 2], 16).unwrap())
+            .collect()
+    }
+
+    fn records_of(batch: &Bytes) -> Vec<Record> {
+        record::read(&verify(batch).unwrap(), batch.slice(HEADER_BYTES..)).map(Result::unwrap).collect()
+    }
+
+    #[test]
+    fn a_clients_batch_is_read_and_built_again_byte_for_byte() {
+        let some = |text: &'static str| Some(Bytes::from(text));
+        let headers = vec![("h".into(), some("1")), ("h".into(), some("2"))];
+        let expected = [
+            Record {
+                offset_delta: 0,
+                timestamp: 1_700_000_000_000,
+                key: some("k1"),
+                value: some("v1"),
+                headers,
+            },
+            Record { offset_delta: 1, timestamp: 1_700_000_000_005, value: some("v2"), ..Record::default() },
+        ];
+        assert_eq!(records_of(&written()), expected);
+        assert_eq!(build(&expected, 1)[MAGIC_AT..], written()[MAGIC_AT..]);
+    }
+
+    #[test]
+    fn the_time_of_appending_is_that_of_every_record() {
+        let times: Vec<_> =
+            records_of(&with_append_time(&written(), 9)).iter().map(|record| record.timestamp).collect();
+        assert_eq!(times, [9, 9]);
+    }
+
+    #[test]
+    fn what_would_stop_consumers_is_refused() {
+        let changed = |at: usize, byte: u8| {
+            let mut batch = BytesMut::from(written());
+            batch[at] = byte;
+            batch
+        };
+        assert_eq!(verify(&changed(70, 0)), Err(BatchError::Checksum));
+        let cases = [
+            (16, 1, "magic"),
+            (22, 0x10, "transactional"),
+            (22, 5, "codec"),
+            (26, 2, "offsets"),
+            (61, 0x22, "a record's length"),
+            (64, 2, "a record's offset"),
+        ];
+        for (at, byte, what) in cases {
+            assert!(matches!(verify(&sealed(changed(at, byte))), Err(BatchError::Invalid(_))), "{what}");
+        }
+        assert!(matches!(verify(&written().repeat(2)), Err(BatchError::Invalid(_))));
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_verified_can_be_read(at in ATTRIBUTES_AT..89, byte: u8) {
+            let mut batch = BytesMut::from(written());
+            batch[at] = byte;
+            let batch = sealed(batch);
+            if verify(&batch).is_ok_and(|header| header.codec == Codec::None) {
+                prop_assert_eq!(records_of(&batch).len(), 2);
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Kafka's protocol: frames, the requests that a broker serves, and record batches.
+//!
+//! Called by the broker. It is the only place that names the codec crate. Produce requests and Fetch responses, which carry
+//! payloads, are read and written here; all other messages are the crate's. It must never know about sessions.
+
+mod api;
+pub mod batch;
+pub mod fetch;
+pub mod frame;
+pub mod produce;
+pub mod record;
+
+pub use api::Api;
+pub use kacrab_protocol::generated::ErrorCode as Code;
+pub use kacrab_protocol::{KafkaString as Text, KafkaUuid as Uuid, ProtocolError};
+
+/// Generated from Kafka's schemas. Each has `read` and `write`; a field that a version lacks must keep its default.
+pub mod messages {
+    pub use kacrab_protocol::generated::{
+        alter_configs_request, alter_configs_response, api_versions_response,
+        consumer_group_describe_request, consumer_group_describe_response, consumer_group_heartbeat_request,
+        consumer_group_heartbeat_response, create_partitions_request, create_partitions_response,
+        create_topics_request, create_topics_response, delete_groups_request, delete_groups_response,
+        delete_records_request, delete_records_response, delete_topics_request, delete_topics_response,
+        describe_cluster_request, describe_cluster_response, describe_configs_request,
+        describe_configs_response, describe_groups_request, describe_groups_response, fetch_request,
+        find_coordinator_request, find_coordinator_response, heartbeat_request, heartbeat_response,
+        incremental_alter_configs_request, incremental_alter_configs_response, init_producer_id_request,
+        init_producer_id_response, join_group_request, join_group_response, leave_group_request,
+        leave_group_response, list_groups_request, list_groups_response, list_offsets_request,
+        list_offsets_response, metadata_request, metadata_response, offset_commit_request,
+        offset_commit_response, offset_delete_request, offset_delete_response, offset_fetch_request,
+        offset_fetch_response, produce_response, sasl_authenticate_request, sasl_authenticate_response,
+        sasl_handshake_request, sasl_handshake_response, sync_group_request, sync_group_response,
+    };
+}
+
+/// The protocol's strings and byte arrays, for records that are kept in its encoding.
+pub mod primitives {
+    pub use kacrab_protocol::{
+        read_bytes, read_i16, read_i32, read_i64, read_nullable_string, read_string, write_bytes,
+        write_nullable_string, write_string,
+    };
+}
+
+/// The protocol's form of a string.
+pub fn text(value: impl Into<String>) -> Text {
+    value.into().into()
+}
+
+/// The protocol's form of a topic's id.
+pub fn uuid(id: u128) -> Uuid {
+    uuid::Uuid::from_u128(id).into()
+}
+
+/// The opposite of [`uuid()`].
+pub fn id_of(id: Uuid) -> u128 {
+    uuid::Uuid::from(id).as_u128()
+}

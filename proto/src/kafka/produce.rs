@@ -1,0 +1,119 @@
+//! The Produce request. It may have a hundred megabytes, so its memory is bounded by the number of its partitions.
+
+use bytes::Bytes;
+use kacrab_protocol as wire;
+
+use super::frame::{RequestError, skip_tagged_fields};
+use super::{ProtocolError, Text};
+
+const FIRST_FLEXIBLE: i16 = 9;
+
+/// A request, without its transactional id: each batch says whether it is of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Produce {
+    /// 0: no answer is wanted.
+    pub acks: i16,
+    /// How long the client waits for the answer.
+    pub timeout_ms: i32,
+    /// In the order of the request.
+    pub partitions: Vec<Partition>,
+}
+
+/// What is sent to one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Partition {
+    /// As the client spells it.
+    pub topic: Text,
+    /// Its number.
+    pub index: i32,
+    /// A slice of the frame; not verified.
+    pub batch: Bytes,
+}
+
+/// Reads a body of at most so many partitions.
+pub fn read(mut body: Bytes, version: i16, partitions_max: usize) -> Result<Produce, RequestError> {
+    let (body, is_flexible) = (&mut body, version >= FIRST_FLEXIBLE);
+    let end = |body: &mut Bytes| if is_flexible { skip_tagged_fields(body) } else { Ok(()) };
+    let mut produce = head(body, is_flexible)?;
+    for _ in 0..length(body, is_flexible)? {
+        let topic = name(body, is_flexible)?;
+        for _ in 0..length(body, is_flexible)? {
+            if produce.partitions.len() == partitions_max {
+                return Err(RequestError::TooMany(partitions_max));
+            }
+            produce.partitions.push(partition(&topic, body, is_flexible)?);
+            end(body)?;
+        }
+        end(body)?;
+    }
+    end(body)?;
+    Ok(produce)
+}
+
+fn head(body: &mut Bytes, is_flexible: bool) -> Result<Produce, ProtocolError> {
+    let _transactional_id = match is_flexible {
+        true => wire::read_compact_nullable_string(body)?,
+        false => wire::read_nullable_string(body)?,
+    };
+    Ok(Produce { acks: wire::read_i16(body)?, timeout_ms: wire::read_i32(body)?, partitions: Vec::new() })
+}
+
+fn length(body: &mut Bytes, is_flexible: bool) -> Result<i32, ProtocolError> {
+    Ok(if is_flexible { wire::read_compact_array_length(body)? } else { wire::read_array_length(body)? })
+}
+
+fn name(body: &mut Bytes, is_flexible: bool) -> Result<Text, ProtocolError> {
+    Ok(if is_flexible { wire::read_compact_string(body)? } else { wire::read_string(body)? })
+}
+
+fn partition(topic: &Text, body: &mut Bytes, is_flexible: bool) -> Result<Partition, ProtocolError> {
+    let index = wire::read_i32(body)?;
+    let batch = match is_flexible {
+        true => wire::read_compact_nullable_bytes(body)?,
+        false => wire::read_nullable_bytes(body)?,
+    };
+    Ok(Partition { topic: topic.clone(), index, batch: batch.unwrap_or_default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use proptest::prelude::*;
+    use wire::generated::produce_request::{PartitionProduceData, ProduceRequestData, TopicProduceData};
+
+    use super::*;
+    use crate::kafka::text;
+
+    #[test]
+    fn every_version_is_read_as_the_crate_writes_it_up_to_the_limit() {
+        let batch = Bytes::from_static(b"batch");
+        let partition =
+            |index| PartitionProduceData { index, records: Some(batch.clone()), ..Default::default() };
+        let topic = |name: &str, partition_data| TopicProduceData {
+            name: text(name),
+            partition_data,
+            ..Default::default()
+        };
+        let topic_data = vec![topic("a", vec![partition(3), partition(1)]), topic("b", vec![partition(0)])];
+        let request = ProduceRequestData { acks: -1, timeout_ms: 9, topic_data, ..Default::default() };
+        let partitions = [("a", 3), ("a", 1), ("b", 0)].map(|(name, index)| Partition {
+            topic: text(name),
+            index,
+            batch: batch.clone(),
+        });
+        for version in 3..=12 {
+            let mut body = BytesMut::new();
+            request.write(&mut body, version).unwrap();
+            let expected = Produce { acks: -1, timeout_ms: 9, partitions: partitions.to_vec() };
+            assert_eq!(read(body.clone().freeze(), version, 3).unwrap(), expected);
+            assert!(matches!(read(body.freeze(), version, 2), Err(RequestError::TooMany(2))));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_give_a_request_or_an_error(bytes: Vec<u8>, version in 3_i16..=12) {
+            let _ = read(bytes.into(), version, 10);
+        }
+    }
+}
