@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use magnetar_common::address::HostPort;
 use magnetar_common::identity::{AuthConfig, CredentialsFrom};
 use magnetar_common::memory::{self, fitting};
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
+use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE;
 
 use crate::managed_ledger::{MlConfig, Quorums};
@@ -36,6 +38,25 @@ pub struct TlsPorts {
     pub required: bool,
 }
 
+/// The listeners for Kafka's clients. A port of 0 means any free one.
+#[derive(Clone, Debug)]
+pub struct KafkaConfig {
+    pub port: Option<KafkaPort>,
+    /// Needs the files of [`BrokerConfig::tls`].
+    pub tls_port: Option<KafkaPort>,
+    /// Of topics that are named without one, and of groups, unless a client chooses another when it signs in.
+    pub namespace: NamespaceName,
+    /// Of a topic that is created without saying how many.
+    pub partitions: u32,
+}
+
+#[derive(Clone, Debug)]
+pub struct KafkaPort {
+    pub number: u16,
+    /// What clients are told to dial. `None`: the broker's host, and the port that is listened on.
+    pub advertise: Option<HostPort>,
+}
+
 /// Sizes are bytes. The defaults suit one broker with three bookies; where memory is scarce those of buffers are smaller.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
@@ -53,6 +74,8 @@ pub struct BrokerConfig {
     pub http_port: u16,
     /// `None`: there are none.
     pub tls: Option<TlsPorts>,
+    /// `None`: Kafka's protocol is not spoken.
+    pub kafka: Option<KafkaConfig>,
     /// `None`: everyone may do everything.
     pub auth: Option<AuthConfig>,
     /// Set: other brokers are called with TLS only.
@@ -110,6 +133,7 @@ impl Default for BrokerConfig {
             broker_port: 6650,
             http_port: 8080,
             tls: None,
+            kafka: None,
             auth: None,
             peer_tls: None,
             peer_credentials: CredentialsFrom::Nowhere,

@@ -1,4 +1,4 @@
-//! The broker: speaks Pulsar's binary protocol and admin REST, owns topics, and writes them as ledgers.
+//! The broker: speaks Pulsar's binary protocol and admin REST and Kafka's protocol, owns topics, and writes them as ledgers.
 //!
 //! `deploy` starts it as a role, tests start it in-process. It must never know of a bookie's inside (they meet on the
 //! wire, through the ledger client) nor which metadata store is below it.
@@ -12,6 +12,7 @@ pub mod config;
 mod console;
 pub mod cursor;
 pub mod dispatch;
+mod groups;
 pub mod managed_ledger;
 pub mod metrics;
 pub mod namespace;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use regex::Regex;
 
 /// A module imports only what stands behind it here.
-const ORDER: [&str; 19] = [
+const ORDER: [&str; 20] = [
     // Starts and stops the rest.
     "service",
     // Fronts: requests in, answers out.
@@ -18,6 +18,7 @@ const ORDER: [&str; 19] = [
     "survey",
     "browse",
     "broker",
+    "groups",
     "access",
     "config",
     "namespace",

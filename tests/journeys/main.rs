@@ -1,32 +1,12 @@
 //! What people do by hand: look for a message, ask why, make mistakes, use the console. One test for each Python suite beside
 //! this file, which starts its own processes and stages its cases with the official client.
 
-use std::process::Command;
-
-use anyhow::{Result, ensure};
-use magnetar_tests::{etcd, process};
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::python::{run_suite, variable};
 
 fn run(suite: &str, needs: Result<(), String>) -> Result<()> {
-    let python = match needs.and(variable("MAGNETAR_PYTHON")) {
-        Ok(python) => python,
-        Err(reason) => {
-            println!("SKIPPED journeys {suite}: {reason}");
-            return Ok(());
-        }
-    };
-    let output = Command::new(python)
-        .args(["-B", "-m", "unittest", &format!("test_{suite}")])
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/journeys"))
-        .env("MAGNETAR_BIN", process::binary())
-        .envs(etcd::program().map(|program| ("MAGNETAR_ETCD", program)))
-        .output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    println!("RAN journeys {suite}");
-    Ok(())
-}
-
-fn variable(name: &str) -> Result<String, String> {
-    std::env::var(name).map_err(|_| format!("{name} is not set (run tests/run)"))
+    run_suite("journeys", suite, needs)
 }
 
 #[test]

@@ -71,6 +71,15 @@ class Stage(contextlib.ExitStack):
         assert process.told, (self.folder / "log").read_text()
         return process
 
+    def etcd(self):
+        """Starts one, and gives the flag that names it."""
+        clients, peers = (f"http://127.0.0.1:{self.closed_port()}" for _ in range(2))
+        flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
+        self.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
+        flag = f"--metadata etcd:{clients}"
+        wait_for(lambda: "holds no cluster" in self.attempt(f"bookie under-replicated {flag}").stderr)
+        return flag
+
     def broker(self, line="standalone"):
         """Starts the broker that everything else here talks to."""
         self.process = self.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")

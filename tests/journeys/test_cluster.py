@@ -1,9 +1,7 @@
 """Two brokers, three bookies and etcd; everything is asked of one broker."""
 
 import json
-import os
 import re
-import subprocess
 import unittest
 import urllib.request
 
@@ -26,11 +24,7 @@ def named_metrics():
 class Cluster(unittest.TestCase):
     def setUp(self):
         self.on = on = self.enterContext(Stage())
-        clients, peers = (f"http://127.0.0.1:{on.closed_port()}" for _ in range(2))
-        flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
-        on.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
-        self.etcd = f"--metadata etcd:{clients}"
-        wait_for(lambda: "holds no cluster" in on.attempt(f"bookie under-replicated {self.etcd}").stderr)
+        self.etcd = on.etcd()
         local = f"{self.etcd} --bind 127.0.0.1 --http-port 0"
         self.bookies = [on.serve(f"bookie {local} --port 0 --bookie-id b{n} --journal-dir j{n} --ledger-dir l{n}") for n in range(3)]
         self.other = on.serve(f"broker {local} --broker-port 0 --lease 20")

@@ -18,6 +18,7 @@ pub mod network;
 pub mod process;
 pub mod proxy;
 pub mod publisher;
+pub mod python;
 pub mod raw;
 pub mod role;
 pub mod secured;

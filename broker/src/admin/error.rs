@@ -8,6 +8,7 @@ use magnetar_common::topic_name::InvalidName;
 use serde_json::json;
 
 use crate::access::Denied;
+use crate::broker::partitions::ChangeError;
 use crate::broker::peers::{PeerAnswer, Unreachable};
 use crate::broker::{ListError, TooManySearches};
 use crate::namespace::{LoadError, StoreError};
@@ -98,6 +99,17 @@ impl From<PeerAnswer> for AdminError {
         let said: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
         let reason = said.as_ref().and_then(|said| said["reason"].as_str()).map(str::to_owned);
         Self::new(status, reason.unwrap_or_else(|| String::from_utf8_lossy(&answer.body).into_owned()))
+    }
+}
+
+impl From<ChangeError> for AdminError {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Here(error) => error.into(),
+            ChangeError::Unreachable(error) => error.into(),
+            ChangeError::Refused(answer) => answer.into(),
+            ChangeError::Stats(_) => Self::internal(error),
+        }
     }
 }
 
@@ -193,6 +205,7 @@ impl From<TopicError> for AdminError {
             TopicError::Exists(_) => StatusCode::CONFLICT,
             TopicError::InUse(_)
             | TopicError::Invalid(_)
+            | TopicError::Sequence(_)
             | TopicError::ProducerBusy { .. }
             | TopicError::ProducerFenced(_)
             | TopicError::ConsumerBusy { .. }

@@ -26,13 +26,13 @@ mod header_names;
 mod health;
 mod internal_info;
 mod isolation;
+mod kafka_groups;
 mod lookup;
 mod merged_stats;
 mod message_id;
 mod messages;
 mod namespace_topics;
 mod namespaces;
-mod new_partitions;
 mod partitions;
 mod permissions;
 mod policies;
@@ -67,6 +67,7 @@ use axum::response::Redirect;
 
 use crate::broker::BrokerService;
 use error::AdminError;
+pub use kafka_groups::KafkaGroup;
 use routes::Need::{Metrics, Public};
 use routes::{Routes, get};
 pub use similar::HINTS;
@@ -101,6 +102,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             .wrapped(|router| router.layer(to_owner.clone()))
             // Any broker answers these: they are about records, or ask the owners themselves.
             .merge(partitions::routes())
+            .merge(kafka_groups::routes())
             .merge(messages::routes())
             .merge(permissions::of_topics())
     };

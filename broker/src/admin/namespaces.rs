@@ -13,7 +13,7 @@ use super::routes::Need::TenantAdmin;
 use super::routes::get;
 use super::{Routes, Service, dead_letters, targets};
 use crate::access::{Caller, Permission};
-use crate::broker::BrokerService;
+use crate::broker::{BrokerService, partitions};
 use crate::namespace::Policies;
 use crate::policies::{DEAD_LETTER_POLICY, RESOURCE_GROUP};
 
@@ -70,11 +70,11 @@ async fn remove(service: Service, Namespace(name): Namespace, params: Params) ->
 pub(super) async fn delete_with_topics(service: &BrokerService, name: &NamespaceName) -> AdminResult<()> {
     for domain in [Domain::Persistent, Domain::NonPersistent] {
         for topic in service.store.partitioned_topics(domain, name).await? {
-            targets::delete_partitioned(service, &topic, true).await?;
+            partitions::delete_partitioned(service, &topic, true).await?;
         }
     }
     for topic in service.store.topics(name).await? {
-        targets::delete(service, &topic, true).await?;
+        partitions::delete(service, &topic, true).await?;
     }
     Ok(service.store.delete_namespace(name).await?)
 }

@@ -15,8 +15,8 @@ use super::extract::{Body, Namespace, OfDomain, Params, Topic};
 use super::routes::Need::{Lookup, TenantAdmin};
 use super::routes::{get, post};
 use super::topics::check_source;
-use super::{Routes, Service, merged_stats, message_id, new_partitions, targets};
-use crate::broker::BrokerService;
+use super::{Routes, Service, merged_stats, message_id, targets};
+use crate::broker::{BrokerService, partitions};
 use crate::namespace::PartitionedTopicMetadata;
 use crate::topic::{Handle, TopicError, TopicStats};
 
@@ -92,23 +92,20 @@ async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResul
 }
 
 async fn grow(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
-    let (partitions, _) = body.json::<Partitions>()?.parts()?;
-    let partitions_max = service.config.max_partitions;
-    let had = service.store.check_growth(&topic, partitions, partitions_max).await?;
-    new_partitions::create(&service, &topic, had, partitions).await?;
-    service.store.grow_partitions(&topic, partitions, partitions_max).await?;
+    let (count, _) = body.json::<Partitions>()?.parts()?;
+    partitions::grow(&service, &topic, count).await?;
     Ok(NoContent)
 }
 
 /// Creates the partitions that no client has used yet, so that each is listed and has its subscriptions.
 async fn create_missed(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
     let record = metadata(&service, &topic).await?;
-    new_partitions::create_missed(&service, &topic, record.partitions).await?;
+    partitions::create_missed(&service, &topic, record.partitions).await?;
     Ok(NoContent)
 }
 
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
-    targets::delete_partitioned(&service, &topic, params.flag("force")).await?;
+    partitions::delete_partitioned(&service, &topic, params.flag("force")).await?;
     Ok(NoContent)
 }
 

@@ -10,13 +10,10 @@ use serde_json::Value;
 use super::error::{AdminError, AdminResult};
 use crate::access::Caller;
 use crate::broker::BrokerService;
+pub(super) use crate::broker::partitions::TOPICS_AT_A_TIME;
 use crate::broker::peers::topic_path;
-use crate::namespace::{LoadError, Owner, Policies};
+use crate::namespace::{Owner, Policies};
 use crate::topic::Handle;
-
-/// Topics that one call works on at the same time: enough to hide the latency of a ledger, few enough that a call over
-/// a thousand partitions leaves the bookies to others.
-pub(super) const TOPICS_AT_A_TIME: usize = 16;
 
 /// The topic's handle, loaded if need be, never created.
 pub(super) async fn load(service: &BrokerService, topic: &TopicName) -> AdminResult<Handle> {
@@ -102,41 +99,6 @@ impl Call<'_> {
         let answer = service.call_broker_for(Some(self.caller), &owner, method, &path, body.into()).await?;
         if answer.is_success() { answer.json().map_err(AdminError::internal) } else { Err(answer.into()) }
     }
-}
-
-/// Deletes a topic wherever it is served. One that does not exist is fine.
-pub(super) async fn delete(service: &BrokerService, topic: &TopicName, force: bool) -> AdminResult<()> {
-    if let Some(owner) = service.remote_owner(topic).await? {
-        let path = format!("{}?force={force}", topic_path(topic));
-        let answer = service.call_broker(&owner, Method::DELETE, &path, "").await?;
-        return match answer.status {
-            200..300 | 404 => Ok(()),
-            _ => Err(answer.into()),
-        };
-    }
-    match service.delete_topic(topic, force).await {
-        Ok(()) | Err(LoadError::NotFound(_)) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Deletes all partitions, wherever they are served, then the record. Can be repeated after a failure.
-pub(super) async fn delete_partitioned(
-    service: &BrokerService,
-    topic: &TopicName,
-    force: bool,
-) -> AdminResult<()> {
-    let record = service.store.partitions(topic).await?.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
-    if force {
-        // Its clients must not bring back partitions that are deleted already.
-        service.store.begin_deletion(topic).await?;
-    }
-    for partition in 0..record.partitions {
-        delete(service, &topic.with_partition(partition), force).await?;
-    }
-    // Before the record, without which a second try would find nothing to do.
-    service.forget_topic(topic).await?;
-    Ok(service.store.delete_partitioned(topic).await?)
 }
 
 /// The topics of a namespace that are stored. A partition that was never used is not; working on it would create it.

@@ -13,7 +13,7 @@ use super::extract::{Subscription, Topic};
 use super::routes::Need::{Consume, Lookup};
 use super::routes::get;
 use super::targets::{self, Call};
-use super::{Routes, Service};
+use super::{Routes, Service, kafka_groups};
 use crate::access::Caller;
 use crate::broker::BrokerService;
 use crate::survey::too_few_bookies;
@@ -41,7 +41,15 @@ async fn of_subscription(
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> AdminResult<Json<Why>> {
-    why(&service, &caller, &topic, Some(&name)).await.map(Json)
+    match why(&service, &caller, &topic, Some(&name)).await {
+        // A partition's answer is a part of its topic's.
+        Err(error)
+            if error.is_not_found() && service.config.kafka.is_some() && topic.partition().is_none() =>
+        {
+            kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error).map(Json)
+        }
+        answer => answer.map(Json),
+    }
 }
 
 async fn why(

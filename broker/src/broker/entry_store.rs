@@ -1,6 +1,5 @@
 //! Stores entries in topics, here or at the owner: dead letters, replayed ones, and messages published over HTTP.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -16,8 +15,8 @@ use super::BrokerService;
 use super::peers::topic_path;
 use crate::namespace::Purpose;
 use crate::topic::{
-    AccessMode, AddProducer, InProcess, PUBLISH_COST_BYTES, ProducerKey, Publish, Receipt, StoreElsewhere,
-    Told, TopicError, Welcome,
+    AddProducer, Format, InProcess, PUBLISH_COST_BYTES, ProducerKey, Publish, Receipt, StoreElsewhere, Told,
+    TopicError,
 };
 
 /// For a topic that must be opened, at another broker, while bookies are slow.
@@ -105,6 +104,7 @@ impl BrokerService {
             sequence_id: 0,
             highest_sequence_id: None,
             is_chunk: summary.chunk.is_some(),
+            format: Format::Pulsar,
             headers_and_payload: entry,
             ticket,
         });
@@ -121,20 +121,10 @@ async fn enter(connection: &InProcess, subscription: Option<&str>) -> Result<Pro
     let client = connection.client();
     let key = ProducerKey { connection: client.connection(), producer_id: 0 };
     let request = AddProducer {
-        key,
-        request_id: 0,
-        name: None,
-        epoch: 0,
-        access_mode: AccessMode::Shared,
-        topic_epoch: None,
-        user_provided_name: false,
         // What was encrypted still is; what was not was allowed where it came from.
         encrypted: true,
-        metadata: BTreeMap::new(),
-        schema_version: Bytes::new(),
         initial_subscription: subscription.map(str::to_owned),
-        client,
-        welcome: Welcome::default(),
+        ..AddProducer::shared(key, client)
     };
     connection.topic().add_producer(request).await?;
     Ok(key)

@@ -8,9 +8,11 @@ mod census;
 mod connections;
 mod deletion;
 mod entry_store;
+pub(crate) mod kafka;
 mod listings;
 mod lookups;
 mod non_persistent;
+pub(crate) mod partitions;
 pub mod peers;
 mod searches;
 pub(crate) mod unloaded;
@@ -44,6 +46,7 @@ use crate::namespace::{
     AutoCreate, Cluster, LoadTopic, NamespaceStore, Owner, Ownership, PolicyCache, SchemaRegistry,
     SingleBroker, StoreError, TopicFeeds, TopicRegistry,
 };
+use crate::schemas::is_of_bytes;
 
 /// What all fronts of a broker share.
 pub struct BrokerService {
@@ -72,6 +75,7 @@ pub struct BrokerService {
     listings: listings::Listings,
     pub(crate) searches: searches::Searches,
     census: census::Last,
+    pub(crate) kafka: kafka::Kafka,
     /// For questions to bookies about themselves.
     pub(crate) ledgers: Option<magnetar_ledger::Client>,
     /// For the leader: which broker has which part of resource groups' rates.
@@ -115,6 +119,7 @@ impl BrokerService {
             listings: Default::default(),
             searches: Default::default(),
             census: Default::default(),
+            kafka: Default::default(),
             ledgers: None,
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock)),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),
@@ -155,6 +160,13 @@ impl BrokerService {
     pub(crate) async fn may_create_subscription(&self, topic: &TopicName) -> Result<bool, StoreError> {
         let policies = self.policies.of(topic).await?;
         Ok(policies.creates_subscriptions.unwrap_or(self.config.auto_create_subscriptions))
+    }
+
+    /// Whether the topic has a schema, and its policies want producers to have one.
+    pub(crate) async fn enforces_schema(&self, topic: &TopicName) -> Result<bool, StoreError> {
+        let is_enforced = self.policies.schema_rule(topic).await?.enforced;
+        Ok(is_enforced
+            && self.schemas.latest(topic).await?.is_some_and(|(_, latest)| !is_of_bytes(&latest.schema)))
     }
 
     /// For the leader: takes which part of resource groups' rates a broker uses, and gives the part that it may use.

@@ -6,7 +6,7 @@ use magnetar_proto::pulsar::{batch, entry};
 
 use super::Change;
 use crate::schemas::Codec;
-use crate::topic::{alone, dead_letter_notes as notes, inflate, open_entry};
+use crate::topic::{alone, as_single, dead_letter_notes as notes, inflate, open_entry};
 
 /// Of one message in a batch.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
@@ -77,18 +77,7 @@ impl Opened {
     }
 
     fn whole(&self) -> Part {
-        let of = &self.metadata;
-        let metadata = SingleMessageMetadata {
-            properties: of.properties.clone(),
-            partition_key: of.partition_key.clone(),
-            partition_key_b64_encoded: of.partition_key_b64_encoded,
-            ordering_key: of.ordering_key.clone(),
-            event_time: of.event_time,
-            null_value: of.null_value,
-            null_partition_key: of.null_partition_key,
-            ..Default::default()
-        };
-        Part { metadata, payload: self.payload.clone(), note: self.note }
+        Part { metadata: as_single(&self.metadata), payload: self.payload.clone(), note: self.note }
     }
 
     pub(crate) fn schema_of(&self, part: &Part) -> Option<SchemaRef> {

@@ -11,6 +11,7 @@ use super::layout::Content;
 use super::parts::{rate, tiles, topic_head};
 use super::timeline;
 use super::visit::Visit;
+use crate::admin::KafkaGroup;
 use crate::broker::peers::topic_path;
 use crate::topic::{Timeline, Why, is_internal_cursor};
 
@@ -37,6 +38,7 @@ pub(super) async fn show(visit: Visit) -> Content {
         ("Stored", size(number(&stats["storageSize"]))),
         ("Largest backlog", size(number(&stats["backlogSize"]))),
     ];
+    let groups: Vec<KafkaGroup> = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
     let is_refreshed = subscriptions.len().max(1) * partitions.max(1) as usize <= REFRESHED_MAX;
     let publishing = why(&visit, &path).await;
     Ok(html! {
@@ -57,7 +59,7 @@ pub(super) async fn show(visit: Visit) -> Content {
                     }
                 }
             }
-            @if subscriptions.is_empty() { p.empty { "No subscription: messages are deleted unless a retention keeps them." } }
+            @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscription: messages are deleted unless a retention keeps them." } }
             @for (name, stats) in subscriptions.iter().take(SUBSCRIPTIONS_MAX) {
                 @let why = why(&visit, &format!("{path}/subscription/{}", encode(name))).await;
                 section.card {
@@ -65,6 +67,14 @@ pub(super) async fn show(visit: Visit) -> Content {
                     (why)
                     @if let Some(line) = &line { (timeline::lane(line, name)) }
                     (facts(stats, &visit.link("messages", &[("topic", topic.as_str()), ("subscription", name)])))
+                }
+            }
+            @for group in groups.iter().take(SUBSCRIPTIONS_MAX) {
+                @let why = group.why();
+                section.card {
+                    h2 { (group.group) }
+                    p.state.good[why.flowing] { (why.because) }
+                    p.facts { span { "lag " (count(group.lag)) } span { (group.state) } span { "of " (group.namespace) } }
                 }
             }
             @if subscriptions.len() > SUBSCRIPTIONS_MAX {

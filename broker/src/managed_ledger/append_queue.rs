@@ -12,7 +12,8 @@ pub(super) const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// A bounded queue in order of position.
 #[derive(Debug)]
 pub(super) struct AppendQueue {
-    entries: VecDeque<Bytes>,
+    /// Each with its prefix.
+    entries: VecDeque<(Option<Bytes>, Bytes)>,
     bytes: usize,
     limit_entries: usize,
     limit_bytes: usize,
@@ -33,19 +34,19 @@ impl AppendQueue {
 
     /// Takes the entry and gives its index in the ledger to come, or gives the entry back when full. One entry always
     /// fits, however large.
-    pub(super) fn push(&mut self, entry: Bytes) -> Result<u64, Bytes> {
+    pub(super) fn push(&mut self, prefix: Option<Bytes>, entry: Bytes) -> Result<u64, Bytes> {
         let full = self.entries.len() >= self.limit_entries
             || (!self.entries.is_empty() && self.bytes + entry.len() > self.limit_bytes);
         if full {
             return Err(entry);
         }
-        self.bytes += entry.len();
-        self.entries.push_back(entry);
+        self.bytes += prefix.as_ref().map_or(0, Bytes::len) + entry.len();
+        self.entries.push_back((prefix, entry));
         Ok(self.entries.len() as u64 - 1)
     }
 
     /// All of it, oldest first.
-    pub(super) fn into_entries(self) -> impl Iterator<Item = Bytes> {
+    pub(super) fn into_entries(self) -> impl Iterator<Item = (Option<Bytes>, Bytes)> {
         self.entries.into_iter()
     }
 }
@@ -63,19 +64,19 @@ mod tests {
     #[test]
     fn entries_keep_their_order_and_get_ascending_indexes() {
         let mut queue = AppendQueue::default();
-        assert_eq!(queue.push(Bytes::from_static(b"a")), Ok(0));
-        assert_eq!(queue.push(Bytes::from_static(b"bc")), Ok(1));
+        assert_eq!(queue.push(None, Bytes::from_static(b"a")), Ok(0));
+        assert_eq!(queue.push(None, Bytes::from_static(b"bc")), Ok(1));
         assert_eq!((queue.len(), queue.bytes()), (2, 3));
-        assert_eq!(queue.into_entries().collect::<Vec<_>>(), ["a", "bc"]);
+        assert_eq!(queue.into_entries().map(|(_, entry)| entry).collect::<Vec<_>>(), ["a", "bc"]);
     }
 
     #[test]
     fn a_full_queue_gives_the_entry_back() {
         let mut queue = AppendQueue::new(2, 4);
-        assert_eq!(queue.push(Bytes::from_static(b"12345")), Ok(0), "one always fits");
-        assert_eq!(queue.push(Bytes::from_static(b"x")), Err(Bytes::from_static(b"x")));
+        assert_eq!(queue.push(None, Bytes::from_static(b"12345")), Ok(0), "one always fits");
+        assert_eq!(queue.push(None, Bytes::from_static(b"x")), Err(Bytes::from_static(b"x")));
         let mut queue = AppendQueue::new(1, 4);
-        queue.push(Bytes::new()).unwrap();
-        assert!(queue.push(Bytes::new()).is_err());
+        queue.push(None, Bytes::new()).unwrap();
+        assert!(queue.push(None, Bytes::new()).is_err());
     }
 }

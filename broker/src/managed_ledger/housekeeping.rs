@@ -243,7 +243,7 @@ impl ManagedLedger {
         }
     }
 
-    async fn wait_durable(&mut self, generation: u64) -> Result<(), MlError> {
+    pub(super) async fn wait_durable(&mut self, generation: u64) -> Result<(), MlError> {
         while !self.info.is_durable(generation) {
             if let Some(error) = &self.failed {
                 return Err(error.clone());

@@ -1,6 +1,7 @@
 //! The record of a managed ledger in the metadata store: Pulsar's `ManagedLedgerInfo`.
 
 use super::error::MlError;
+use super::indexing::Indexes;
 use super::ledger_list::{LedgerInfo, LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 use bytes::Bytes;
@@ -17,6 +18,12 @@ const LET_GO_PROPERTY: &str = "magnetar.let-go";
 /// The time before which no entry of the listed ledgers was stored, in ms since 1970. Pulsar does not update
 /// it: then it is too early, never too late.
 const BEGAN_PROPERTY: &str = "magnetar.began";
+
+/// The index of the first message behind the ledgers that have [`INDEXES_PROPERTY`]. There only if the log is indexed.
+const NEXT_INDEX_PROPERTY: &str = "magnetar.next-index";
+
+/// Of a closed ledger: see [`Indexes`].
+const INDEXES_PROPERTY: &str = "magnetar.indexes";
 
 /// What the record says.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -38,6 +45,11 @@ impl Record {
         let let_go = self.list.let_go().map(|last| key_value(LET_GO_PROPERTY, &last.to_string()));
         let began = Some(self.list.began_ms()).filter(|began| *began > 0);
         let began = began.map(|began| key_value(BEGAN_PROPERTY, &began.to_string()));
+        // What was appended to an open ledger may not survive: the next owner counts from where that ledger begins.
+        let open = self.list.iter().filter(|(_, info)| !matches!(info.state, LedgerState::Closed { .. }));
+        let next_index =
+            open.filter_map(|(_, info)| Some(info.indexes?.first)).chain(self.list.next_index()).next();
+        let next_index = next_index.map(|index| key_value(NEXT_INDEX_PROPERTY, &index.to_string()));
         let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
         let info = wire::ManagedLedgerInfo {
             ledger_info: self.list.iter().map(|(id, info)| encode_ledger(id, info)).collect(),
@@ -45,7 +57,7 @@ impl Record {
                 let (ledger_id, entry_id) = mark.to_wire();
                 wire::NestedPositionInfo { ledger_id, entry_id }
             }),
-            properties: properties.chain(let_go).chain(began).collect(),
+            properties: properties.chain(let_go).chain(began).chain(next_index).collect(),
             magnetar_owner: Some(self.owner).filter(|owner| *owner != 0),
         };
         info.encode_to_vec().into()
@@ -79,6 +91,9 @@ impl Record {
         if let Some(began) = properties.remove(BEGAN_PROPERTY) {
             list.begin(began.parse().map_err(|_| corrupt(format!("{began} is no time")))?);
         }
+        if let Some(index) = properties.remove(NEXT_INDEX_PROPERTY) {
+            list.index_from(index.parse().map_err(|_| corrupt(format!("{index} is no index")))?);
+        }
         let owner = info.magnetar_owner.unwrap_or(0);
         Ok(Self { list, terminated, properties, owner })
     }
@@ -91,13 +106,14 @@ fn encode_ledger(id: LedgerId, info: &LedgerInfo) -> managed_ledger_info::Ledger
         }
         LedgerState::Open | LedgerState::Sealed { .. } => None,
     };
+    let indexes = closed.and(info.indexes).map(|indexes| key_value(INDEXES_PROPERTY, &indexes.to_string()));
     managed_ledger_info::LedgerInfo {
         ledger_id: id.to_wire(),
         entries: closed.map(|(entries, _, _)| entries),
         size: closed.map(|(_, size, _)| size),
         timestamp: Some(closed.map_or(0, |(_, _, at)| at)),
         offload_context: info.offload.clone(),
-        properties: info.properties.iter().map(|(key, value)| key_value(key, value)).collect(),
+        properties: info.properties.iter().map(|(key, value)| key_value(key, value)).chain(indexes).collect(),
     }
 }
 
@@ -112,8 +128,10 @@ fn decode_ledger(wire: managed_ledger_info::LedgerInfo) -> Result<(LedgerId, Led
     } else {
         LedgerState::Closed { entries, size, closed_at_ms }
     };
-    let properties = wire.properties.into_iter().map(|pair| (pair.key, pair.value)).collect();
-    Ok((id, LedgerInfo { state, properties, offload: wire.offload_context }))
+    let mut properties: Vec<_> = wire.properties.into_iter().map(|pair| (pair.key, pair.value)).collect();
+    let indexes = properties.extract_if(.., |(key, _)| key == INDEXES_PROPERTY).last();
+    let indexes = indexes.map(|(_, text)| Indexes::parse(&text).ok_or("a ledger's indexes are malformed"));
+    Ok((id, LedgerInfo { state, properties, offload: wire.offload_context, indexes: indexes.transpose()? }))
 }
 
 fn parse_position(text: &str) -> Option<Position> {
@@ -165,6 +183,22 @@ mod tests {
             record.list = LedgerList::new(BTreeMap::from([(LedgerId(7), LedgerInfo::open())])).after(last);
             record.list.begin(9);
         }
+    }
+
+    #[test]
+    fn the_next_owner_counts_from_where_the_first_open_ledger_begins() {
+        let of = |first, end| Indexes { first, end, time_max_ms: 5, is_stamped: true };
+        let mut record = Record::default();
+        for (id, indexes) in [(3, of(10, 20)), (4, of(20, 25)), (5, of(25, 26))] {
+            record.list.push_open(LedgerId(id));
+            record.list.set_indexes(LedgerId(id), indexes);
+        }
+        record.list.set_state(LedgerId(3), LedgerState::Closed { entries: 5, size: 50, closed_at_ms: 9 });
+        let list = Record::decode("t", &record.encode()).unwrap().list;
+        assert_eq!(Vec::from_iter(list.iter().map(|(_, info)| info.indexes)), [Some(of(10, 20)), None, None]);
+        assert_eq!(list.next_index(), Some(20));
+        (3..=5).for_each(|id| record.list.remove(LedgerId(id)));
+        assert_eq!(Record::decode("t", &record.encode()).unwrap().list.next_index(), Some(26));
     }
 
     proptest! {

@@ -1,5 +1,6 @@
 //! The ledgers of a topic in order, and navigation between their positions.
 
+use super::indexing::Indexes;
 use super::mark_delete::MarkDelete;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::managed_ledger::OffloadContext;
@@ -35,12 +36,14 @@ pub struct LedgerInfo {
     pub properties: Vec<(String, String)>,
     /// Tiered storage's record, carried along uninterpreted.
     pub offload: Option<OffloadContext>,
+    /// Of its messages, those not yet confirmed included. `None`: it is empty, or not counted.
+    pub indexes: Option<Indexes>,
 }
 
 impl LedgerInfo {
     /// A ledger without properties.
     pub fn new(state: LedgerState) -> Self {
-        Self { state, properties: Vec::new(), offload: None }
+        Self { state, properties: Vec::new(), offload: None, indexes: None }
     }
 
     /// A ledger just made.
@@ -80,12 +83,14 @@ pub struct LedgerList {
     last_confirmed: Option<Position>,
     /// No entry of these ledgers was stored before this time, in ms since 1970; 0: unknown.
     began_ms: u64,
+    /// Of the next message to be appended. `None`: the log is not indexed.
+    next_index: Option<u64>,
 }
 
 impl LedgerList {
     /// A list of the given ledgers with nothing confirmed but what is closed.
     pub fn new(ledgers: BTreeMap<LedgerId, LedgerInfo>) -> Self {
-        let mut list = Self { ledgers, last_confirmed: None, began_ms: 0 };
+        let mut list = Self { ledgers, last_confirmed: None, began_ms: 0, next_index: None };
         list.last_confirmed = list.ledgers.iter().rev().find_map(|(id, info)| match info.state {
             LedgerState::Closed { entries, .. } => {
                 entries.checked_sub(1).map(|last| Position::new(*id, EntryId(last)))
@@ -150,7 +155,26 @@ impl LedgerList {
         None
     }
 
-    fn confirmed_count(&self, id: LedgerId) -> u64 {
+    /// The index of the next message to be appended. `None`: the log is not indexed.
+    pub fn next_index(&self) -> Option<u64> {
+        self.next_index
+    }
+
+    /// The log is indexed from now on, and goes on at this index or later.
+    pub(super) fn index_from(&mut self, index: u64) {
+        self.next_index = self.next_index.max(Some(index));
+    }
+
+    /// Notes the indexes of a ledger's messages.
+    pub(super) fn set_indexes(&mut self, id: LedgerId, indexes: Indexes) {
+        if let Some(info) = self.ledgers.get_mut(&id) {
+            info.indexes = Some(indexes);
+        }
+        self.index_from(indexes.end);
+    }
+
+    /// The entries of a ledger that may be read.
+    pub fn confirmed_count(&self, id: LedgerId) -> u64 {
         match self.last_confirmed() {
             Some(last) if last.ledger_id == id => last.entry_id.0 + 1,
             Some(last) if last.ledger_id > id => self.get(id).and_then(LedgerInfo::entries).unwrap_or(0),

@@ -142,10 +142,20 @@ impl ManagedLedger {
     /// # Errors
     /// Gives the entry back; nothing was appended.
     pub fn append(&mut self, entry: Bytes) -> Result<Position, AppendRefused> {
+        assert!(self.ledgers().next_index().is_none(), "every entry of an indexed log is counted");
+        self.append_parts(None, entry)
+    }
+
+    pub(super) fn append_parts(
+        &mut self,
+        prefix: Option<Bytes>,
+        entry: Bytes,
+    ) -> Result<Position, AppendRefused> {
         if self.stopping || self.info.record().terminated.is_some() {
             return Err(AppendRefused { reason: Refusal::Terminated, entry });
         }
-        let position = self.tail.append(entry).map_err(|(reason, entry)| AppendRefused { reason, entry })?;
+        let position =
+            self.tail.append(prefix, entry).map_err(|(reason, entry)| AppendRefused { reason, entry })?;
         self.roll_over_if_due();
         Ok(position)
     }
@@ -371,8 +381,8 @@ impl ManagedLedger {
     /// The positions of what was queued have been given out: they must come true.
     fn use_next(&mut self, next: Next) {
         let Next { mut writer, queue } = next;
-        for (index, entry) in queue.into_entries().enumerate() {
-            match writer.append(entry) {
+        for (index, (prefix, entry)) in queue.into_entries().enumerate() {
+            match writer.append_parts(prefix, entry) {
                 Ok(id) => assert_eq!(id, EntryId(index as u64), "a queued entry keeps its position"),
                 Err(refused) => return self.fail(refused.error.into()),
             }

@@ -49,9 +49,13 @@ pub(super) enum TailEvent {
 }
 
 impl Tail {
-    pub(super) fn append(&mut self, entry: Bytes) -> Result<Position, (Refusal, Bytes)> {
+    pub(super) fn append(
+        &mut self,
+        prefix: Option<Bytes>,
+        entry: Bytes,
+    ) -> Result<Position, (Refusal, Bytes)> {
         match self {
-            Self::Writing { writer, .. } => match writer.append(entry) {
+            Self::Writing { writer, .. } => match writer.append_parts(prefix, entry) {
                 Ok(id) => Ok(Position::new(writer.id(), id)),
                 Err(AppendError { error: LedgerError::Busy { .. }, payload }) => {
                     Err((Refusal::QueueFull, payload))
@@ -60,13 +64,24 @@ impl Tail {
             },
             Self::Draining { next: Some(next), .. } | Self::Closing { next: Some(next), .. } => next
                 .queue
-                .push(entry)
+                .push(prefix, entry)
                 .map(|index| Position::new(next.writer.id(), EntryId(index)))
                 .map_err(|entry| (Refusal::QueueFull, entry)),
             Self::Failed => Err((Refusal::Failed, entry)),
             Self::Idle | Self::Draining { next: None, .. } | Self::Closing { next: None, .. } => {
                 Err((Refusal::NotWritable, entry))
             }
+        }
+    }
+
+    /// The ledger that the next append goes to.
+    pub(super) fn appending(&self) -> Option<LedgerId> {
+        match self {
+            Self::Writing { writer, .. } => Some(writer.id()),
+            Self::Draining { next, .. } | Self::Closing { next, .. } => {
+                next.as_ref().map(|next| next.writer.id())
+            }
+            Self::Idle | Self::Failed => None,
         }
     }
 

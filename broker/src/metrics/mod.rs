@@ -5,6 +5,7 @@
 //! figures: a backlog matters most when no consumer is there.
 
 mod families;
+mod kafka;
 mod lines;
 
 use crate::broker::{BrokerService, Census};
@@ -95,6 +96,9 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     }
     for (topic, stats) in &topics {
         families.topic(&service.config.cluster, topic, stats);
+    }
+    if service.config.kafka.is_some() {
+        kafka::register(&mut registry, service, &topics).await;
     }
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
     for (topic, figures) in service.unloaded.figures() {

@@ -1,11 +1,15 @@
 //! Partitioned topics: a record that says how many topics named `…-partition-N` belong together.
 
 use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use serde_json::{Map, Value};
 
 use super::error::StoreError;
 use super::policies::PartitionedTopicMetadata;
+use super::records::put;
 use super::store::{NamespaceStore, parse_topics};
+use super::topic_policies::topic_policies_key;
 
 fn called(topic: &TopicName) -> String {
     format!("partitioned topic {topic}")
@@ -38,6 +42,29 @@ impl NamespaceStore {
         metadata: &PartitionedTopicMetadata,
         partitions_max: u32,
     ) -> Result<(), StoreError> {
+        self.create_partitioned_with(topic, metadata, partitions_max, None).await
+    }
+
+    /// The same together with the topic's own policies: it is never there without them.
+    pub(crate) async fn create_with_policies(
+        &self,
+        topic: &TopicName,
+        partitions: u32,
+        policies: &Map<String, Value>,
+        partitions_max: u32,
+    ) -> Result<(), StoreError> {
+        let metadata = PartitionedTopicMetadata { partitions, ..PartitionedTopicMetadata::default() };
+        let policies = put(&topic_policies_key(topic), policies, Expect::Any)?;
+        self.create_partitioned_with(topic, &metadata, partitions_max, Some(policies)).await
+    }
+
+    async fn create_partitioned_with(
+        &self,
+        topic: &TopicName,
+        metadata: &PartitionedTopicMetadata,
+        partitions_max: u32,
+        beside: Option<Op>,
+    ) -> Result<(), StoreError> {
         check_count(metadata.partitions, partitions_max)?;
         if topic.partition().is_some() {
             return Err(StoreError::Invalid(format!(
@@ -51,7 +78,9 @@ impl NamespaceStore {
         self.check_room(namespace, metadata.partitions).await?;
         let (parent_key, parent_what) = (layout::namespace(namespace), format!("namespace {namespace}"));
         let parent = Some((parent_key.as_str(), parent_what.as_str()));
-        self.records.create(&layout::partitioned_topic(topic), metadata, &called(topic), parent).await
+        self.records
+            .create_with(&layout::partitioned_topic(topic), metadata, &called(topic), parent, beside)
+            .await
     }
 
     /// How many partitions there are, if [`Self::grow_partitions`] would be allowed.

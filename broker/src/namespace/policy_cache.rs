@@ -49,6 +49,15 @@ impl PolicyCache {
         Ok(common.with(&own))
     }
 
+    /// What would hold for it with these policies of its own.
+    pub(crate) async fn with_own(
+        &self,
+        topic: &TopicName,
+        own: &Map<String, Value>,
+    ) -> Result<TopicPolicies, StoreError> {
+        Ok(self.common(topic.namespace()).await?.with(own))
+    }
+
     /// What holds for new schemas of a topic.
     pub async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, StoreError> {
         let (common, own) = try_join(self.common(topic.namespace()), self.own(topic)).await?;
@@ -99,7 +108,8 @@ impl PolicyCache {
         Ok(read)
     }
 
-    async fn own(&self, topic: &TopicName) -> Result<Arc<Map<String, Value>>, StoreError> {
+    /// The record of a topic's own policies.
+    pub(crate) async fn own(&self, topic: &TopicName) -> Result<Arc<Map<String, Value>>, StoreError> {
         let base = topic.without_partition();
         let known = self.memory().topics.get(&base).cloned();
         if let Some(known) = known {

@@ -64,7 +64,19 @@ impl Records {
         what: &str,
         parent: Option<(&str, &str)>,
     ) -> Result<(), StoreError> {
-        let mut ops = vec![put(key, value, Expect::Missing)?];
+        self.create_with(key, value, what, parent, None).await
+    }
+
+    /// The same with one more operation in the transaction.
+    pub(super) async fn create_with<T: Serialize>(
+        &self,
+        key: &str,
+        value: &T,
+        what: &str,
+        parent: Option<(&str, &str)>,
+        beside: Option<Op>,
+    ) -> Result<(), StoreError> {
+        let mut ops = Vec::from_iter([put(key, value, Expect::Missing)?].into_iter().chain(beside));
         if let Some((parent_key, parent_what)) = parent {
             let Some(found) = self.metadata.get(parent_key).await? else {
                 return Err(StoreError::NotFound(parent_what.to_owned()));

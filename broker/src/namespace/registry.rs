@@ -205,6 +205,12 @@ impl TopicRegistry {
         }
     }
 
+    /// `None` if first use may not create the topic; else the partitions that its namespace's policies ask for, or 0.
+    pub(crate) async fn first_use(&self, topic: &TopicName) -> Result<Option<u32>, LoadError> {
+        let policies = self.policies(topic).await?;
+        Ok(self.may_create(&policies).then(|| partitions_at_creation(&policies)))
+    }
+
     /// Closes the topic's task; its clients come back and load it anew. A topic not in memory is fine.
     pub async fn unload(&self, topic: &TopicName) -> Result<(), LoadError> {
         let Some(handle) = self.settled(topic).await else { return Ok(()) };

@@ -244,7 +244,7 @@ mod tests {
                 let bytes = entry::build(&api::MessageMetadata::default(), &vec![7; size]);
                 let summary = Arc::new(message::summarize_entry(&bytes).expect("an entry"));
                 let position = Position { ledger_id: LedgerId(1), entry_id: EntryId(n) };
-                Entry { position, bytes, summary, stored_ms: 0 }
+                Entry::new(position, bytes, summary)
             })
             .collect();
         let (together, single) = (of("Pulsar-Java-v4.0.0"), of("Pulsar-Java-v4.0.0"));

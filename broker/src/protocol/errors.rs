@@ -21,7 +21,9 @@ impl TopicError {
             TopicError::SubscriptionNotFound(_) => ServerError::SubscriptionNotFound,
             // As upstream: clients know no code of its own for it.
             TopicError::ConsumerNotFound => ServerError::MetadataError,
-            TopicError::NotAllowed(_) | TopicError::Exists(_) => ServerError::NotAllowedError,
+            TopicError::NotAllowed(_) | TopicError::Exists(_) | TopicError::Sequence(_) => {
+                ServerError::NotAllowedError
+            }
             TopicError::Invalid(_) | TopicError::Metadata(_) => ServerError::MetadataError,
             // An unsubscribe while others are connected.
             TopicError::InUse(_) => ServerError::ConsumerBusy,

@@ -2,7 +2,7 @@
 //!
 //! The service's accept loop calls it for each connection; topics send through its [`outbound`]. It must never know
 //! how entries are stored or which consumer gets them: it turns commands into calls of a topic or of the namespace
-//! module, and errors into the protocol's own.
+//! module, and errors into the protocol's own. Kafka's protocol is in `kafka`.
 
 mod client;
 mod commands;
@@ -18,6 +18,7 @@ mod groups;
 mod growth;
 mod guard;
 mod handshake;
+pub(crate) mod kafka;
 mod keepalive;
 mod layout;
 mod layouts;

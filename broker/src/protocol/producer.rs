@@ -11,7 +11,7 @@ use super::refusal::Refusal;
 use super::sessions::{Found, Kind, Pending};
 use crate::namespace::{Purpose, version_bytes, version_of};
 use crate::schemas::{Rule, is_of_bytes};
-use crate::topic::{AccessMode, AddProducer, Handle, ProducerKey, ProducerReady, Publish, Welcome};
+use crate::topic::{AccessMode, AddProducer, Format, Handle, ProducerKey, ProducerReady, Publish, Welcome};
 
 /// The client broke the protocol: the connection must end. The reason is for the log.
 pub(super) type Violation = String;
@@ -85,10 +85,8 @@ impl Context {
         if let Some(schema) = schema.filter(|schema| !is_of_bytes(schema)) {
             return Ok(version_bytes(self.add_schema(topic, schema).await?));
         }
-        let (rule, schemas) = (self.schema_rule(topic).await?, &self.service.schemas);
-        if rule.enforced
-            && schemas.latest(topic).await?.is_some_and(|(_, latest)| !is_of_bytes(&latest.schema))
-        {
+        let rule = self.schema_rule(topic).await?;
+        if self.service.enforces_schema(topic).await? {
             return Err(Refusal::new(
                 ServerError::IncompatibleSchema,
                 "the topic has a schema and its namespace wants producers to have one",
@@ -176,6 +174,7 @@ impl Context {
             // A smaller one is no highest: some clients always fill the field.
             highest_sequence_id: send.highest_sequence_id.filter(|highest| *highest >= send.sequence_id),
             is_chunk: send.is_chunk(),
+            format: Format::Pulsar,
             headers_and_payload: message,
             ticket,
         });

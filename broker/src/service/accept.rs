@@ -13,7 +13,7 @@ use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 
 use super::BrokerService;
 use super::ports::Port;
-use super::wrong_port::{self, Served};
+use super::wrong_port::{self, Served, Spoken};
 use crate::protocol::{self, Groups, SlowClients};
 
 /// After a failed accept, so that a lasting cause does not take a whole core.
@@ -23,6 +23,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum Front {
     Binary(SlowClients, Arc<Groups>),
     Http(Router),
+    Kafka(Arc<protocol::kafka::Front>),
 }
 
 /// For all ports of one front.
@@ -95,7 +96,12 @@ impl Acceptor {
 
     async fn open(self: Arc<Self>, stream: Stream, tls: Option<Arc<TlsServer>>, place: GateGuard) {
         let (deadline, plain) = (self.deadline(), Link::plain(&stream.peer));
-        let served = Served { is_http: matches!(self.front, Front::Http(_)), is_tls: tls.is_some() };
+        let spoken = match self.front {
+            Front::Binary(..) => Spoken::Pulsar,
+            Front::Http(_) => Spoken::Http,
+            Front::Kafka(_) => Spoken::Kafka,
+        };
+        let served = Served { spoken, is_tls: tls.is_some() };
         let checked = tokio::select! {
             checked = wrong_port::check(stream, served, &self.service.advertised) => checked,
             () = self.stop.given() => None,
@@ -163,6 +169,9 @@ impl Acceptor {
             Front::Binary(slow_clients, groups) => {
                 let (groups, service) = (Arc::clone(groups), Arc::clone(&self.service));
                 protocol::serve(slow_clients.clone(), groups, service, stream, link, deadline).await;
+            }
+            Front::Kafka(front) => {
+                Box::pin(protocol::kafka::serve(Arc::clone(front), stream, link, deadline)).await
             }
             Front::Http(router) => {
                 let connection = tokio::io::join(stream.reader, stream.writer);

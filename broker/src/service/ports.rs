@@ -1,4 +1,4 @@
-//! The ports of a broker: with and without TLS, for the binary protocol and for HTTP.
+//! The ports of a broker: with and without TLS, for Pulsar's protocol, for HTTP and for Kafka's.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use magnetar_common::net::{Listener, Network, quic};
 use magnetar_common::open_files::Peers;
 
 use super::StartError;
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, KafkaConfig};
 use crate::namespace::Owner;
 
 pub(super) struct Port {
@@ -20,6 +20,8 @@ pub(super) struct Port {
 pub(super) struct Ports {
     pub(super) binary: Vec<Port>,
     pub(super) http: Vec<Port>,
+    /// Either may be missing.
+    pub(super) kafka: Vec<Port>,
     pub(super) quic: Option<quic::Listener>,
 }
 
@@ -34,8 +36,13 @@ impl Ports {
         let mut ports = Ports {
             binary: vec![bind(config.broker_port, Peers::Clients, None).await?],
             http: vec![bind(config.http_port, Peers::Operators, None).await?],
+            kafka: Vec::new(),
             quic: None,
         };
+        let kafka = config.kafka.as_ref();
+        if let Some(port) = kafka.and_then(|kafka| kafka.port.as_ref()) {
+            ports.kafka.push(bind(port.number, Peers::Clients, None).await?);
+        }
         let Some(tls) = &config.tls else { return Ok(ports) };
         // As a method of authentication certificates are one among several; otherwise they are the condition to connect.
         let optional_certificates = config.auth.as_ref().is_some_and(|auth| auth.certificates);
@@ -44,6 +51,9 @@ impl Ports {
         };
         let binary = bind(tls.broker_port, Peers::Clients, Some(server(None)?)).await?;
         ports.http.push(bind(tls.https_port, Peers::Operators, binary.tls.clone()).await?);
+        if let Some(port) = kafka.and_then(|kafka| kafka.tls_port.as_ref()) {
+            ports.kafka.push(bind(port.number, Peers::Clients, binary.tls.clone()).await?);
+        }
         if tls.quic {
             ports.quic = Some(
                 quic::Listener::bind(binary.listener.local_addr(), server(Some(quic::PROTOCOL))?).await?,
@@ -51,6 +61,17 @@ impl Ports {
         }
         ports.binary.push(binary);
         Ok(ports)
+    }
+
+    /// What Kafka's clients are told to dial, without and with TLS.
+    pub(super) fn of_kafka(&self, config: &KafkaConfig, host: &str) -> [Option<(String, u16)>; 2] {
+        [(false, &config.port), (true, &config.tls_port)].map(|(is_tls, wanted)| {
+            let port =
+                self.kafka.iter().find(|port| port.tls.is_some() == is_tls)?.listener.local_addr().port();
+            let told = wanted.as_ref()?.advertise.as_ref();
+            let host = told.map_or(host, |told| told.host.as_str()).trim_matches(['[', ']']);
+            Some((host.to_owned(), told.and_then(|told| told.port).unwrap_or(port)))
+        })
     }
 
     pub(super) fn advertised(&self, host: &str) -> Owner {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use magnetar_common::Environment;
 use magnetar_common::identity::{Authenticator, ConfigError};
 use magnetar_common::metadata::SharedMetadata;
@@ -27,6 +28,7 @@ use crate::namespace::{
     follow_policies,
 };
 use crate::policies::PolicySource;
+use crate::protocol::kafka::{self, Node};
 use crate::topic::{ProducerNames, ResourceGroups, StoreElsewhere, TailBudget, TopicEnv, TopicLimits};
 
 /// Counts the starts of brokers: part of the producer names that they make up (as in Pulsar).
@@ -80,7 +82,8 @@ pub struct Broker {
     stop_accepting: Signal,
     connections: Gate,
     http_connections: Gate,
-    accepting: [JoinHandle<()>; 2],
+    accepting: Vec<JoinHandle<()>>,
+    kafka: Option<Node>,
     /// Tells topics of changed policies.
     following: JoinHandle<()>,
 }
@@ -125,7 +128,11 @@ impl Broker {
             unused,
         )
         .await?;
-        let cluster = join(&config, &metadata, &environment, &advertised).await?;
+        let addresses = config.kafka.as_ref().map(|kafka| ports.of_kafka(kafka, &config.advertised_host()));
+        let kafka =
+            OptionFuture::from(addresses.map(|addresses| Node::register(&config, &metadata, addresses)));
+        let kafka = kafka.await.transpose().map_err(|error| bootstrap_error(&config, error))?;
+        let cluster = join(&config, &metadata, &environment, &advertised, kafka.as_ref()).await?;
         let name = config.cluster.clone();
         let mut service = BrokerService::new(
             config,
@@ -159,7 +166,13 @@ impl Broker {
             let front = Front::Http(crate::console::beside(crate::admin::router(Arc::clone(&served))));
             Acceptor::new(&served, front, &stop, &gate).run(ports.http, None).await;
         };
-        let accepting = [tokio::spawn(binary), tokio::spawn(http)];
+        let mut accepting = vec![tokio::spawn(binary), tokio::spawn(http)];
+        if let Some((config, node)) = service.config.kafka.clone().zip(kafka.clone()) {
+            let front = Front::Kafka(kafka::Front::new(Arc::clone(&service), config, node));
+            accepting.push(tokio::spawn(
+                Acceptor::new(&service, front, &stop_accepting, &connections).run(ports.kafka, None),
+            ));
+        }
         if let Some(idle) = service.config.idle_topics {
             tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
         }
@@ -182,6 +195,7 @@ impl Broker {
             connections,
             http_connections,
             accepting,
+            kafka,
             following,
         })
     }
@@ -194,6 +208,11 @@ impl Broker {
     /// Where HTTP is served.
     pub fn http_addr(&self) -> SocketAddr {
         self.http_addr
+    }
+
+    /// `host:port` as Kafka's clients are told it, without and with TLS.
+    pub fn kafka_addresses(&self) -> [Option<String>; 2] {
+        [false, true].map(|is_tls| self.kafka.as_ref()?.address(is_tls))
     }
 
     pub fn service(&self) -> &Arc<BrokerService> {
@@ -299,6 +318,7 @@ async fn join(
     metadata: &SharedMetadata,
     environment: &Environment,
     advertised: &Owner,
+    kafka: Option<&Node>,
 ) -> Result<Option<Arc<Cluster>>, StartError> {
     let Membership::Cluster { lease } = config.membership else { return Ok(None) };
     let listener = |(name, urls): (&String, &String)| {
@@ -319,6 +339,7 @@ async fn join(
         web_service_url_tls: advertised.http_url_tls.clone(),
         pulsar_service_url_tls: advertised.broker_url_tls.clone(),
         advertised_listeners: config.listeners.iter().map(listener).collect(),
+        protocols: kafka.map(Node::announcement).into_iter().collect(),
         persistent_topics_enabled: true,
         broker_version_string: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),
         start_timestamp: environment.clock.unix_ms(),

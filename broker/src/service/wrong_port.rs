@@ -17,13 +17,14 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// What a port serves.
 #[derive(Clone, Copy)]
 pub(super) struct Served {
-    pub(super) is_http: bool,
+    pub(super) spoken: Spoken,
     pub(super) is_tls: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Spoken {
+pub(super) enum Spoken {
     Pulsar,
+    Kafka,
     Http,
     Tls,
 }
@@ -32,6 +33,8 @@ fn spoken(first: &[u8]) -> Option<Spoken> {
     match first {
         // Two lengths, then the command's type: CONNECT.
         [0, _, _, _, 0, _, _, _, 0x08, 0x02] => Some(Spoken::Pulsar),
+        // A length, then ApiVersions in some version. Pulsar's command would be larger than its frame.
+        [0, 0, _, _, 0, 18, 0, _, ..] => Some(Spoken::Kafka),
         [0x16, 0x03, ..] => Some(Spoken::Tls),
         _ => ["GET ", "HEAD ", "PUT ", "POST ", "DELETE "]
             .iter()
@@ -45,16 +48,19 @@ pub(super) async fn check(mut stream: Stream, served: Served, broker: &Owner) ->
     let mut first = vec![0; 10];
     let read = tokio::time::timeout(PATIENCE, stream.reader.read(&mut first)).await.unwrap_or(Ok(0)).ok()?;
     first.truncate(read);
-    let (expected, scheme) = match (served.is_http, served.is_tls) {
-        (false, false) => (Spoken::Pulsar, "pulsar"),
-        (true, false) => (Spoken::Http, "http"),
-        (false, true) => (Spoken::Tls, "pulsar+ssl"),
-        (true, true) => (Spoken::Tls, "https"),
+    let expected = if served.is_tls { Spoken::Tls } else { served.spoken };
+    let clients = match (served.spoken, served.is_tls) {
+        (Spoken::Kafka, false) => "Kafka's clients",
+        (Spoken::Kafka, true) => "Kafka's clients with TLS",
+        (Spoken::Http, false) => "http://",
+        (Spoken::Http, true) => "https://",
+        (_, false) => "pulsar://",
+        (_, true) => "pulsar+ssl://",
     };
     let Some(spoken) = spoken(&first).filter(|spoken| *spoken != expected) else {
         return Some(Stream { reader: Box::new(Cursor::new(first).chain(stream.reader)), ..stream });
     };
-    let reason = format!("this port is for {scheme}://; {}", right_port(spoken, broker));
+    let reason = format!("this port is for {clients}; {}", right_port(spoken, broker));
     tracing::warn!(peer = stream.peer, reason, "a client has dialled the wrong port");
     let tell = async {
         stream.writer.write_all(&answer(spoken, reason)).await?;
@@ -71,6 +77,9 @@ fn right_port(spoken: Spoken, broker: &Owner) -> String {
     let port = |url: &str| url.rsplit(':').next().unwrap_or_default().to_owned();
     match (spoken, broker.broker_url_tls.as_ref().zip(broker.http_url_tls.as_ref())) {
         (Spoken::Pulsar, _) => format!("Pulsar's clients (pulsar://) use port {}", port(&broker.broker_url)),
+        (Spoken::Kafka, _) => {
+            "Kafka's clients use the port that --kafka-port names, which is off by default".to_owned()
+        }
         (Spoken::Http, _) => {
             format!("HTTP (the admin REST, the console) is on port {}", port(&broker.http_url))
         }
@@ -93,6 +102,8 @@ fn answer(spoken: Spoken, reason: String) -> Vec<u8> {
             frame::encode(error.into(), &mut out);
             out.into()
         }
+        // Its clients would take any words for the length of a frame.
+        Spoken::Kafka => Vec::new(),
         // TLS has no place for words. Its clients report this answer as one without TLS, and the log has the rest.
         Spoken::Http | Spoken::Tls => {
             let body = json!({ "reason": reason }).to_string();

@@ -1,5 +1,6 @@
 //! The topic's task: the rooms of its state, and the loop that hands each event to the room that it is for.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_proto::ids::Position;
@@ -30,6 +31,8 @@ pub(crate) struct Topic {
     pub(super) subscriptions: Subscriptions,
     /// `None`: it never was, and no policy asks for it.
     pub(super) compaction: Option<Box<Compaction>>,
+    /// Locked while its messages are counted for the index.
+    pub(super) counting: Arc<tokio::sync::Mutex<()>>,
     pub(super) upkeep: Upkeep,
     pub(super) meter: Meter,
     pub(super) loaded_ms: u64,
@@ -236,6 +239,11 @@ impl Topic {
         self.keep_compaction().await;
         let (upkeep, mut rooms) = self.rooms();
         upkeep.settle(&mut rooms).await;
+        if let Some(index) = &mut self.base.index {
+            let is_compacted =
+                self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
+            index.settle(self.base.log.ledgers(), is_compacted);
+        }
     }
 
     fn deliver(&mut self) {
@@ -254,6 +262,7 @@ impl Topic {
         if let Some(name) = request.initial_subscription.take().filter(|name| !name.is_empty()) {
             self.subscriptions.ensure_earliest(&name, &mut self.base).await?;
         }
+        self.base.recover_producers().await?;
         self.base.log.make_writable().await?;
         if self.publishing.begins_deduplication(&self.base) {
             self.finish_appends().await;

@@ -6,6 +6,7 @@ use super::compaction::Compaction;
 use super::delivery::{Entries, Source, TailCache};
 use super::error::TopicError;
 use super::event::Events;
+use super::index::Index;
 use super::log::Log;
 use super::opening::TopicEnv;
 use super::request::Name;
@@ -23,6 +24,8 @@ pub(super) struct Base {
     /// The broker's, where no policy names others.
     pub(super) quorums: Quorums,
     pub(super) log: Log,
+    /// `None`: no client has read or written by index yet.
+    pub(super) index: Option<Box<Index>>,
     /// The newest entries.
     pub(super) cache: TailCache,
     /// When entries were stored.
@@ -54,6 +57,11 @@ impl Base {
 
     pub(super) fn now_ms(&self) -> u64 {
         self.env.environment.clock.unix_ms()
+    }
+
+    /// Clients that read by index.
+    pub(super) fn index_readers(&self) -> usize {
+        self.index.as_ref().map_or(0, |index| index.readers())
     }
 
     /// Ends the topic after the current event.

@@ -83,6 +83,8 @@ pub struct Receipt {
     pub highest_sequence_id: Option<u64>,
     /// `None`: it was there before, and nothing was appended.
     pub position: Option<Position>,
+    /// Of its first message, in an indexed topic; of a repeated batch of Kafka's, that of then.
+    pub index: Option<u64>,
 }
 
 /// An entry for one consumer.

@@ -47,8 +47,8 @@ fn tell(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Di
 impl Topic {
     /// Gives the request back if it can be granted; answers it otherwise.
     pub(super) fn may_close(&mut self, reason: CloseReason, reply: Reply<()>) -> Option<Ending> {
-        let is_used = self.publishing.is_used() || self.subscriptions.is_used();
         let (upkeep, rooms) = self.rooms();
+        let is_used = rooms.is_used();
         let refusal = match reason {
             CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
                 "topic has producers or consumers connected; `stats` shows them: close them, or use --force"

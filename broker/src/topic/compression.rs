@@ -3,12 +3,13 @@
 use std::io::{Read, Write};
 
 use bytes::Bytes;
-use flate2::read::ZlibDecoder;
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use flate2::write::ZlibEncoder;
+use magnetar_proto::kafka::batch::Codec;
 use magnetar_proto::pulsar::api::CompressionType;
 
 /// A batch that claims to be larger is not looked into: no client makes one of more than a few MiB.
-const INFLATED_BYTES_MAX: usize = 64 << 20;
+pub(super) const INFLATED_BYTES_MAX: usize = 64 << 20;
 
 /// `None`: it is not what it claims to be. Takes no more memory than `size`, which the metadata gives.
 pub(crate) fn inflate(compression: CompressionType, payload: &Bytes, size: u32) -> Option<Bytes> {
@@ -28,6 +29,42 @@ pub(crate) fn inflate(compression: CompressionType, payload: &Bytes, size: u32) 
         }
     };
     (plain.len() == size).then(|| plain.into())
+}
+
+/// The records of a batch of Kafka's. `None`: they are not what they claim to be, or too large.
+pub(super) fn inflate_records(codec: Codec, packed: Bytes) -> Option<Bytes> {
+    let reader: Box<dyn Read> = match codec {
+        Codec::None => return Some(packed),
+        Codec::Snappy => return inflate_snappy(&packed),
+        Codec::Gzip => Box::new(MultiGzDecoder::new(&packed[..])),
+        Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(&packed[..])),
+        Codec::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(&packed[..]).ok()?),
+    };
+    let mut plain = Vec::new();
+    reader.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(&mut plain).ok()?;
+    (plain.len() <= INFLATED_BYTES_MAX).then(|| plain.into())
+}
+
+/// Java's clients write a magic, two versions, and blocks behind their lengths; others one bare block.
+fn inflate_snappy(packed: &[u8]) -> Option<Bytes> {
+    let mut plain = Vec::new();
+    let mut add = |block: &[u8]| {
+        snap::raw::decompress_len(block).ok().filter(|len| plain.len() + len <= INFLATED_BYTES_MAX)?;
+        plain.extend(snap::raw::Decoder::new().decompress_vec(block).ok()?);
+        Some(())
+    };
+    match packed.strip_prefix(b"\x82SNAPPY\0") {
+        None => add(packed)?,
+        Some(framed) => {
+            let mut rest = framed.get(8..)?;
+            while let Some((length, behind)) = rest.split_first_chunk() {
+                let block;
+                (block, rest) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+                add(block)?;
+            }
+        }
+    }
+    Some(plain.into())
 }
 
 /// `None`: the compressor failed, which it has no reason to.

@@ -6,12 +6,18 @@ use magnetar_proto::pulsar::{batch, entry};
 use prost::Message;
 
 use super::compression::inflate;
+use super::conversion;
 
-/// An entry's metadata and payload, from its bytes with or without what a broker put in front.
+/// An entry's metadata and payload, from its bytes with or without what a broker put in front. A batch of Kafka's is converted.
 pub(crate) fn open(stored: &Bytes) -> Result<(MessageMetadata, Bytes), String> {
     let parts = entry::split(stored).map_err(|error| error.to_string())?;
+    let is_kafka = conversion::is_kafka(&parts);
     let metadata = MessageMetadata::decode(parts.metadata).map_err(|error| error.to_string())?;
-    Ok((metadata, parts.payload))
+    Ok(if is_kafka {
+        conversion::to_pulsar(&parts.payload, metadata.publish_time)
+    } else {
+        (metadata, parts.payload)
+    })
 }
 
 /// The messages of a batch. `None`: it is no batch, or it cannot be looked into: it is encrypted, not well-formed, or
@@ -50,5 +56,19 @@ pub(crate) fn alone(
         uncompressed_size: u32::try_from(payload.len()).ok(),
         compacted_batch_indexes: Vec::new(),
         ..batch.clone()
+    }
+}
+
+/// The opposite: what an entry's metadata says of a single message.
+pub(crate) fn as_single(of: &MessageMetadata) -> SingleMessageMetadata {
+    SingleMessageMetadata {
+        properties: of.properties.clone(),
+        partition_key: of.partition_key.clone(),
+        partition_key_b64_encoded: of.partition_key_b64_encoded,
+        ordering_key: of.ordering_key.clone(),
+        event_time: of.event_time,
+        null_value: of.null_value,
+        null_partition_key: of.null_partition_key,
+        ..Default::default()
     }
 }

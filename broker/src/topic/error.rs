@@ -1,6 +1,7 @@
 //! Why a topic refused a request.
 
 use super::client::ConnectionId;
+use super::index::SequenceError;
 
 /// The connection that stands in the way of a newcomer. Its peer may have died unnoticed: the newcomer's front probes it, and
 /// repeats the request if that connection is gone.
@@ -46,6 +47,8 @@ pub enum TopicError {
     /// The request itself makes no sense.
     #[error("{0}")]
     Invalid(String),
+    #[error(transparent)]
+    Sequence(SequenceError),
     /// Has producers, consumers or subscriptions which the operation must not take away.
     #[error("{0}")]
     InUse(String),

@@ -157,6 +157,10 @@ impl Topic {
         sample.gauges.is_over_quota = self.upkeep.breach().is_some();
         self.publishing.sample(&mut sample);
         self.subscriptions.sample(&mut sample, self.base.log.ledgers());
+        if let Some(index) = &self.base.index {
+            sample.messages_out += index.messages_out();
+            sample.gauges.consumers += index.readers() as u32;
+        }
         sample
     }
 }

@@ -42,6 +42,8 @@ pub struct InProcess {
 
 struct Sender {
     connection: ConnectionId,
+    /// Address and version, for stats.
+    names: [String; 2],
     told: mpsc::UnboundedSender<Told>,
     queued_bytes: AtomicUsize,
     /// The topic was refused, and waits for room.
@@ -50,14 +52,8 @@ struct Sender {
 
 impl InProcess {
     pub fn new(topic: Handle, connection: ConnectionId) -> Self {
-        let (sender, told) = mpsc::unbounded_channel();
-        let client = Sender {
-            connection,
-            told: sender,
-            queued_bytes: AtomicUsize::new(0),
-            is_awaited: AtomicBool::new(false),
-        };
-        InProcess { topic, client: Arc::new(client), told }
+        let (client, told) = Sender::new(connection, ["broker".into(), String::new()]);
+        InProcess { topic, client, told }
     }
 
     pub fn topic(&self) -> &Handle {
@@ -103,7 +99,23 @@ impl Drop for InProcess {
     }
 }
 
+/// For a front whose connections only publish this way, to any number of topics. It must leave them itself.
+pub(crate) fn client_over_channel(
+    connection: ConnectionId,
+    address: String,
+    version: String,
+) -> (Arc<dyn Client>, mpsc::UnboundedReceiver<Told>) {
+    let (client, told) = Sender::new(connection, [address, version]);
+    (client, told)
+}
+
 impl Sender {
+    fn new(connection: ConnectionId, names: [String; 2]) -> (Arc<Self>, mpsc::UnboundedReceiver<Told>) {
+        let (sender, told) = mpsc::unbounded_channel();
+        let (queued_bytes, is_awaited) = Default::default();
+        (Arc::new(Sender { connection, names, told: sender, queued_bytes, is_awaited }), told)
+    }
+
     fn tell(&self, told: Told) {
         // Fails once the receiver has left the topic, which does not know yet.
         let _ = self.told.send(told);
@@ -116,11 +128,11 @@ impl Client for Sender {
     }
 
     fn address(&self) -> &str {
-        "broker"
+        &self.names[0]
     }
 
     fn version(&self) -> &str {
-        ""
+        &self.names[1]
     }
 
     fn receipt(&self, receipt: Receipt) {

@@ -3,7 +3,7 @@
 //! Connections, the topic registry and the admin API call it through [`Handle`]. It must never know of sockets, HTTP,
 //! namespaces or how frames look: it answers through [`Client`], and what it may do arrives as values.
 //!
-//! `publishing`, `subscription`, `delivery`, `upkeep` and `compaction` are its rooms: each keeps its state to itself, and the
+//! `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` are its rooms: each keeps its state to itself, and the
 //! actor hands it the events that are for it. `base` is what they all stand on.
 
 mod actor;
@@ -14,6 +14,7 @@ mod closing;
 mod compaction;
 mod compression;
 mod contents;
+pub(crate) mod conversion;
 mod delivery;
 mod departed;
 mod error;
@@ -21,6 +22,7 @@ mod event;
 mod gauges;
 mod handle;
 mod in_process;
+mod index;
 mod log;
 mod mailbox;
 mod opening;
@@ -44,14 +46,17 @@ pub use client::{
 };
 pub use compaction::{CompactionState, CompactionStatus};
 pub(crate) use compression::inflate;
-pub(crate) use contents::{alone, open as open_entry};
+pub(crate) use contents::{alone, as_single, open as open_entry};
 pub(crate) use delivery::History;
-pub use delivery::{Backlog, Entry, TailBudget};
+pub use delivery::{Backlog, Entry, Format, TailBudget};
 pub use departed::Departed;
 pub use error::{Holder, TopicError};
 pub(crate) use gauges::Gauges;
 pub use handle::Handle;
+pub(crate) use in_process::client_over_channel;
 pub use in_process::{InProcess, Told};
+pub use index::SequenceError;
+pub(crate) use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open};
 pub use publishing::{PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::ResourceGroups;
@@ -61,12 +66,13 @@ pub use request::{
     SubscriptionType, Welcome,
 };
 pub use stats::{
-    CompactionStats, ConsumerStats, CursorInternalStats, InternalStats, LedgerInternalStats, PublisherStats,
-    SubscriptionStats, TopicStats,
+    CompactionStats, ConsumerStats, CursorInternalStats, IndexStats, InternalStats, LedgerInternalStats,
+    PublisherStats, SubscriptionStats, TopicStats,
 };
 pub(crate) use subscription::dead_letter_notes;
 pub use subscription::{AckWaiter, Returned, StoreElsewhere, returned};
 pub(crate) use timeline::Timeline;
+pub(crate) use timer::Timer;
 pub use upkeep::AtRest;
 pub(crate) use upkeep::READERS_BACK;
 pub use why::Why;

@@ -125,6 +125,7 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
         policies: TopicPolicies::default(),
         terminated: log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         log,
+        index: None,
         ages: Ages::default(),
         events,
         // An owner before may have come to no end.
@@ -139,12 +140,14 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
         publishing: Publishing::new(&base, mailbox.gate()),
         subscriptions: Subscriptions::new(&base),
         compaction: None,
+        counting: Arc::default(),
         upkeep: Upkeep::new(&base, purpose),
         loaded_ms: base.now_ms(),
         base,
     };
     topic.set_policies(policies);
     topic.recover(cursors, was_closed).await?;
+    Box::pin(topic.recover_index()).await?;
     topic.write_gauges(None);
     let handle = Handle::new(label, sender);
     ENDED.worked();

@@ -9,6 +9,7 @@ use magnetar_common::budget::Ticket;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use super::client::{Client, ConnectionId};
+use super::delivery::Format;
 use crate::dispatch::Routing;
 
 /// A producer: its id is unique within its connection only.
@@ -95,6 +96,27 @@ pub struct AddProducer {
     pub welcome: Welcome<ProducerReady>,
 }
 
+impl AddProducer {
+    /// One among others, without a name or a schema.
+    pub(crate) fn shared(key: ProducerKey, client: Arc<dyn Client>) -> Self {
+        AddProducer {
+            key,
+            request_id: 0,
+            name: None,
+            epoch: 0,
+            access_mode: AccessMode::Shared,
+            topic_epoch: None,
+            user_provided_name: false,
+            encrypted: false,
+            metadata: BTreeMap::new(),
+            schema_version: Bytes::new(),
+            initial_subscription: None,
+            client,
+            welcome: Welcome::default(),
+        }
+    }
+}
+
 /// What a producer that was let in is told.
 #[derive(Clone, Debug)]
 pub struct ProducerReady {
@@ -113,6 +135,7 @@ pub struct Publish {
     pub sequence_id: u64,
     pub highest_sequence_id: Option<u64>,
     pub is_chunk: bool,
+    pub format: Format,
     /// From 0x0e01 to the end of the frame: stored and delivered unchanged.
     pub headers_and_payload: Bytes,
     /// The bytes' share of the publish budget; given back once the entry is durable or refused.

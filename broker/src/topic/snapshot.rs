@@ -21,6 +21,10 @@ impl Topic {
         };
         self.publishing.describe(&mut stats, self.base.now());
         self.subscriptions.describe(&mut stats, &self.base);
+        let now = self.base.now();
+        if let Some(index) = &mut self.base.index {
+            index.describe(&mut stats, now);
+        }
         let Ok(ml) = self.base.log.stored() else { return stats };
         stats.storage_size = ml.size_bytes();
         if let Some(compaction) = &self.compaction {

@@ -54,6 +54,18 @@ pub struct TopicStats {
     /// Geo-replication, by cluster; none yet.
     pub replication: BTreeMap<String, serde_json::Value>,
     pub compaction: CompactionStats,
+    /// Only of a topic that Kafka's clients have used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<IndexStats>,
+}
+
+/// Offsets, and the connections that read by them.
+#[derive(Clone, Copy, Debug, Default, Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct IndexStats {
+    pub start_offset: u64,
+    pub end_offset: u64,
+    pub consumers: usize,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]

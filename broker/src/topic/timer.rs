@@ -1,4 +1,4 @@
-//! A timer of a topic.
+//! A timer of a task that has deadlines.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use futures::future::BoxFuture;
 use magnetar_common::clock::SharedClock;
 
 /// None runs while nothing is pending.
-pub(super) struct Timer {
+pub(crate) struct Timer {
     clock: SharedClock,
     armed: Option<(Duration, BoxFuture<'static, ()>)>,
 }
 
 impl Timer {
-    pub(super) fn new(clock: SharedClock) -> Self {
+    pub(crate) fn new(clock: SharedClock) -> Self {
         Timer { clock, armed: None }
     }
 
-    pub(super) fn set(&mut self, deadline: Option<Duration>) {
+    pub(crate) fn set(&mut self, deadline: Option<Duration>) {
         match (deadline, &self.armed) {
             (None, _) => self.armed = None,
             (Some(at), Some((armed, _))) if *armed == at => {}
@@ -27,7 +27,7 @@ impl Timer {
         }
     }
 
-    pub(super) async fn expired(&mut self) {
+    pub(crate) async fn expired(&mut self) {
         match &mut self.armed {
             Some((_, sleep)) => sleep.await,
             None => std::future::pending().await,

@@ -8,8 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use magnetar_broker::broker::BrokerService;
-use magnetar_broker::config::{BrokerConfig, Membership, TlsPorts};
+use magnetar_broker::config::{BrokerConfig, KafkaConfig, Membership, TlsPorts};
 use magnetar_broker::service::Broker;
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::{Environment, cluster};
@@ -40,6 +39,7 @@ pub(crate) struct Config {
     pub(crate) ledger_age_max: Duration,
     pub(crate) idle_topics: Duration,
     pub(crate) tls: Option<TlsPorts>,
+    pub(crate) kafka: Option<KafkaConfig>,
     pub(crate) security: Security,
     pub(crate) own_credentials: CredentialsFrom,
 }
@@ -92,6 +92,7 @@ impl Role {
             ledger_age_max: config.ledger_age_max,
             idle_topics: Some(config.idle_topics),
             tls: config.tls,
+            kafka: config.kafka,
             auth: config.security.auth,
             peer_tls: config.security.peer_tls.clone(),
             peer_credentials: config.own_credentials,
@@ -106,7 +107,7 @@ impl Role {
 
     /// The line that tells scripts where to connect.
     pub(crate) fn ready_line(&self) -> String {
-        format!("magnetar broker ready {}", addresses(self.broker.service()))
+        format!("magnetar broker ready {}", addresses(&self.broker))
     }
 
     /// Serves until SIGTERM or SIGINT, then hands its bundles over and stops.
@@ -124,7 +125,8 @@ impl Role {
 }
 
 /// The addresses in the ready line of a broker.
-pub(crate) fn addresses(broker: &BrokerService) -> String {
+pub(crate) fn addresses(running: &Broker) -> String {
+    let broker = running.service();
     let told = &broker.advertised;
     let mut line = format!("broker={} http={}", told.broker_url, told.http_url);
     if let (Some(binary), Some(https)) = (&told.broker_url_tls, &told.http_url_tls) {
@@ -132,6 +134,9 @@ pub(crate) fn addresses(broker: &BrokerService) -> String {
         if broker.config.tls.as_ref().is_some_and(|tls| tls.quic) {
             line.push_str(&format!(" quic={}", binary.replacen("+ssl", "+quic", 1)));
         }
+    }
+    for (name, address) in ["kafka", "kafka-tls"].into_iter().zip(running.kafka_addresses()) {
+        line.extend(address.map(|address| format!(" {name}={address}")));
     }
     line
 }

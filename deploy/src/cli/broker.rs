@@ -71,6 +71,8 @@ pub(crate) struct Args {
     tls_ports: super::security::Ports,
     #[command(flatten)]
     security: super::security::Args,
+    #[command(flatten)]
+    kafka: super::kafka::Args,
 }
 
 fn listener(text: &str) -> Result<(String, String), String> {
@@ -101,8 +103,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     args.memory.apply();
     let security = args.security.checked()?;
     security.warn_if_open(args.bind);
+    let tls = args.tls_ports.with(&security)?;
     let config = Config {
-        tls: args.tls_ports.with(&security)?,
+        kafka: args.kafka.checked(tls.is_some())?,
+        tls,
         security,
         own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),
         metadata: args.metadata.into(),

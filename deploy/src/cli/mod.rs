@@ -11,6 +11,7 @@ mod bundle;
 mod client;
 mod context;
 mod doctor;
+mod kafka;
 mod memory;
 mod metadata;
 mod perf;

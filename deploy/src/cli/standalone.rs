@@ -47,6 +47,8 @@ pub(crate) struct Args {
     tls_ports: super::security::Ports,
     #[command(flatten)]
     security: super::security::Args,
+    #[command(flatten)]
+    kafka: super::kafka::Args,
 }
 
 /// Starts everything, prints the ready line, and serves until a signal or a failure.
@@ -63,8 +65,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     args.memory.apply();
     let security = args.security.checked()?;
     security.warn_if_open(args.bind);
+    let tls = args.tls_ports.with(&security)?;
     let config = Config {
-        tls: args.tls_ports.with(&security)?,
+        kafka: args.kafka.checked(tls.is_some())?,
+        tls,
         auth: security.auth,
         data_dir: args.data_dir,
         bind: args.bind,

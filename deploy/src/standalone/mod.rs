@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use magnetar_bookie::{Bookie, FatalError};
-use magnetar_broker::config::{BrokerConfig, TlsPorts};
+use magnetar_broker::config::{BrokerConfig, KafkaConfig, TlsPorts};
 use magnetar_broker::namespace::cluster_name;
 use magnetar_broker::service::Broker;
 use magnetar_common::Environment;
@@ -46,6 +46,7 @@ pub(crate) struct Config {
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
+    pub(crate) kafka: Option<KafkaConfig>,
     pub(crate) auth: Option<AuthConfig>,
 }
 
@@ -92,6 +93,7 @@ impl Standalone {
             write_quorum,
             ack_quorum: write_quorum / 2 + 1,
             tls: config.tls,
+            kafka: config.kafka,
             auth: config.auth,
             ..BrokerConfig::default()
         };
@@ -101,7 +103,7 @@ impl Standalone {
             .context("ledger client")?;
         let copying = tokio::spawn(bookies::copy_what_lacks(ledgers.clone()));
         let broker = Broker::start(broker_config, metadata.clone(), ledgers, env).await.context("broker")?;
-        let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(broker.service()));
+        let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
         Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir })
     }
 

@@ -8,6 +8,7 @@ use magnetar_ledger::{Client, LedgerError, Reader};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::MessageMetadata;
 use magnetar_proto::pulsar::entry::split;
+use magnetar_proto::pulsar::stamp::Stamp;
 use prost::Message;
 
 use super::entry;
@@ -74,6 +75,18 @@ impl Compacted {
             None => self.first_at_or_after(from).await?,
         };
         self.read_entries(first, max_entries, max_bytes).await
+    }
+
+    /// The same from an index on. What was stored before the topic was indexed has none, and is left out.
+    pub(crate) async fn read_from_index(
+        &self,
+        from: u64,
+        max_entries: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(Position, Bytes)>, LedgerError> {
+        let first =
+            self.partition_point(|_, stored| Stamp::of(&stored).and_then(|stamp| stamp.index) < Some(from));
+        self.read_entries(first.await?, max_entries, max_bytes).await
     }
 
     /// The same from the `first`th entry on.

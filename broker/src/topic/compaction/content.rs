@@ -6,6 +6,7 @@ use magnetar_proto::pulsar::{batch, entry};
 
 use crate::topic::compression::deflate;
 use crate::topic::contents::{messages, open};
+use crate::topic::conversion;
 
 /// An entry, looked into.
 pub(super) enum Content {
@@ -39,6 +40,8 @@ pub(super) struct Batch {
 pub(super) struct InBatch {
     metadata: SingleMessageMetadata,
     payload: Bytes,
+    /// A binary key of Kafka's, in a form that no key of text has.
+    binary_key: Option<String>,
 }
 
 impl InBatch {
@@ -48,11 +51,11 @@ impl InBatch {
     }
 
     pub(super) fn key(&self) -> Option<&str> {
-        self.metadata.partition_key.as_deref()
+        self.binary_key.as_deref().or(self.metadata.partition_key.as_deref())
     }
 
     pub(super) fn is_tombstone(&self) -> bool {
-        self.payload.is_empty() || self.metadata.null_value()
+        self.metadata.null_value.unwrap_or(self.payload.is_empty())
     }
 }
 
@@ -61,6 +64,13 @@ pub(super) fn look(headers_and_payload: &Bytes) -> Content {
     let Ok((metadata, payload)) = open(headers_and_payload) else { return Content::Opaque };
     if metadata.marker_type.is_some() {
         return Content::Marker;
+    }
+    if metadata.num_messages_in_batch.is_none()
+        && metadata.producer_name == conversion::PRODUCER
+        && metadata.partition_key.is_none()
+    {
+        // A batch of Kafka's that cannot be converted.
+        return Content::Opaque;
     }
     if metadata.num_messages_in_batch.is_none() {
         return Content::Single(single(&metadata, &payload));
@@ -89,7 +99,16 @@ fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
 /// `None` for a batch that cannot be looked into.
 fn opened(metadata: MessageMetadata, payload: &Bytes) -> Option<Batch> {
     let messages = messages(&metadata, payload)?;
-    let messages = messages.into_iter().map(|(metadata, payload)| InBatch { metadata, payload }).collect();
+    let is_kafka = metadata.producer_name == conversion::PRODUCER;
+    let in_batch = |(mut metadata, payload): (SingleMessageMetadata, Bytes)| {
+        let binary =
+            metadata.partition_key.as_ref().filter(|_| is_kafka && metadata.partition_key_b64_encoded());
+        let binary_key = binary.map(|key| format!("\0{key}"));
+        // Only for Kafka is an empty value a value.
+        metadata.null_value = metadata.null_value.filter(|is_null| *is_null || is_kafka);
+        InBatch { metadata, payload, binary_key }
+    };
+    let messages = messages.into_iter().map(in_batch).collect();
     Some(Batch { metadata, messages })
 }
 

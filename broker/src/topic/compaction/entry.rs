@@ -24,6 +24,13 @@ pub(super) fn encode(position: Position, partition: Option<i32>, headers_and_pay
     out.freeze()
 }
 
+/// What stands in front of a stored entry's headers.
+pub(super) fn stamp_of(stored: &Bytes) -> &[u8] {
+    let rest =
+        magnetar_proto::pulsar::entry::headers_and_payload(stored).map_or(stored.len(), |rest| rest.len());
+    &stored[..stored.len() - rest]
+}
+
 /// The id as Pulsar writes it.
 pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
     MessageIdData {

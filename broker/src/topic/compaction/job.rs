@@ -18,6 +18,7 @@ use crate::managed_ledger::{MlError, MlReader};
 use crate::topic::event::Events;
 use magnetar_common::clock::SharedClock;
 use magnetar_proto::pulsar::entry::{EntryError, headers_and_payload};
+use magnetar_proto::pulsar::stamp::Stamp;
 
 /// Entries read at a time, and their bytes.
 const READ_ENTRIES: usize = 1_000;
@@ -177,7 +178,7 @@ impl Job {
                 let message = match kept {
                     Kept::Nothing => continue,
                     Kept::Whole => bytes,
-                    Kept::Part(part) => part,
+                    Kept::Part(part) => [entry::stamp_of(&bytes), &part].concat().into(),
                 };
                 append(writer, entry::encode(position, self.partition, &message)).await?;
             }
@@ -248,7 +249,7 @@ impl<'a> Log<'a> {
         Log { job, former, from: job.from, last: None }
     }
 
-    /// The next entries as clients get them; `None` at the end.
+    /// The next entries as clients get them, but with our stamps; `None` at the end.
     async fn next(&mut self) -> Result<Option<Vec<(Position, Bytes)>>, JobError> {
         if self.job.stop.load(Ordering::Relaxed) {
             return Err(JobError::Closed);
@@ -272,6 +273,9 @@ impl<'a> Log<'a> {
         self.last = Some(*end);
         self.from = Position { entry_id: end.entry_id.next(), ..*end };
         let plain = |(position, stored): (Position, Bytes)| match headers_and_payload(&stored) {
+            Ok(_) if Stamp::of(&stored).is_some_and(|stamp| stamp.time_max_ms.is_some()) => {
+                Ok((position, stored))
+            }
             Ok(bytes) => Ok((position, bytes)),
             Err(error) => Err(JobError::Entry(position, error)),
         };

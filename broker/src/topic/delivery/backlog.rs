@@ -70,5 +70,5 @@ impl Backlog {
 }
 
 pub(crate) fn peeked(entry: Entry) -> PeekedEntry {
-    PeekedEntry { position: entry.position, headers_and_payload: entry.bytes }
+    PeekedEntry { position: entry.position, headers_and_payload: entry.for_pulsar().bytes.clone() }
 }

@@ -13,5 +13,5 @@ pub(super) use finder::Finder;
 pub(crate) use history::History;
 pub(super) use reads::{Ahead, Entries, ReadDone, Reads, Source, after, parse, with_checksum};
 pub(super) use runs::{Piece, Runs, Wanted};
-pub use tail_cache::{Entry, TailBudget};
+pub use tail_cache::{Entry, Format, TailBudget};
 pub(super) use tail_cache::{TailCache, expired_before_ms};

@@ -12,10 +12,12 @@ use magnetar_proto::checksum::crc32c;
 use magnetar_proto::ids::{EntryId, Position};
 use magnetar_proto::pulsar::entry::{headers_and_payload, split};
 use magnetar_proto::pulsar::message::{Summary, summarize_entry};
+use magnetar_proto::pulsar::stamp::Stamp;
 
-use super::tail_cache::{Entry, TailBudget};
+use super::tail_cache::{Entry, Format, TailBudget};
 use crate::managed_ledger::MlReader;
 use crate::topic::compaction::Compacted;
+use crate::topic::conversion;
 use crate::topic::event::Events;
 use crate::topic::request::Name;
 use crate::trouble::Trouble;
@@ -341,21 +343,23 @@ pub(crate) fn parse_all(stored: Vec<(Position, Bytes)>) -> Vec<Entry> {
 /// broker, and must not stop the topic.
 pub(crate) fn parse(position: Position, stored: Bytes) -> Entry {
     let parsed = headers_and_payload(&stored).ok().and_then(|bytes| {
-        let summary = summarize_entry(&bytes).ok()?;
-        let stored_ms = if bytes.len() == stored.len() { 0 } else { broker_timestamp(&stored) };
-        Some((with_checksum(bytes), summary, stored_ms))
+        let summary = Arc::new(summarize_entry(&bytes).ok()?);
+        if bytes.len() == stored.len() {
+            return Some(Entry::new(position, with_checksum(bytes), summary));
+        }
+        let stamp = Stamp::of(&stored).unwrap_or_default();
+        let (stored_ms, index) = (stamp.stored_ms, stamp.first_index(summary.num_messages).unwrap_or(0));
+        let (format, bytes) = match split(&stored).ok().filter(conversion::is_kafka) {
+            Some(parts) => (Format::Kafka, parts.payload),
+            None => (Format::Pulsar, with_checksum(bytes)),
+        };
+        Some(Entry { position, format, bytes, summary, stored_ms, index })
     });
-    let (bytes, summary, stored_ms) = parsed.unwrap_or_else(|| {
+    parsed.unwrap_or_else(|| {
         tracing::error!(%position, "stored entry has no readable metadata; it is skipped");
-        (Bytes::new(), Summary { num_messages: 1, marker_type: Some(-1), ..Summary::default() }, 0)
-    });
-    Entry { position, bytes, summary: Arc::new(summary), stored_ms }
-}
-
-/// What a broker of Pulsar notes in front of an entry if it is told to.
-fn broker_timestamp(stored: &Bytes) -> u64 {
-    let metadata = split(stored).ok().and_then(|parts| parts.broker_metadata);
-    metadata.and_then(|metadata| metadata.broker_timestamp).unwrap_or(0)
+        let summary = Summary { num_messages: 1, marker_type: Some(-1), ..Summary::default() };
+        Entry::new(position, Bytes::new(), Arc::new(summary))
+    })
 }
 
 /// What goes out to consumers: some clients insist on the checksum, which very old producers do not send.

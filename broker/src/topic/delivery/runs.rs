@@ -71,14 +71,15 @@ impl Run {
     /// old, or a marker.
     fn make(wanted: &Wanted, messages_max: u64, cache: &TailCache, client: &dyn TakesRuns) -> Option<Run> {
         let (mut room, mut messages) = (RUN_BYTES, 0);
-        let entries = cache.run_from(wanted.from).take_while(|entry| {
+        let entries = cache.run_from(wanted.from).map_while(|entry| {
             let is_plain = entry.summary.marker_type.is_none() && entry.time_ms() >= wanted.expired_before_ms;
-            let fits = room > 0 && messages < messages_max;
+            let entry = (is_plain && room > 0 && messages < messages_max).then(|| entry.for_pulsar())?;
             room = room.saturating_sub(HEADER_BYTES + entry.bytes.len());
             messages += u64::from(entry.summary.num_messages);
-            is_plain && fits
+            Some(entry)
         });
-        let entries: Vec<&Entry> = entries.collect();
+        let entries: Vec<_> = entries.collect();
+        let entries: Vec<&Entry> = entries.iter().map(|entry| &**entry).collect();
         let oldest_ms = entries.iter().map(|entry| entry.time_ms()).min()?;
         let mut sum = Sum::default();
         let add = |entry: &&Entry| {
@@ -253,7 +254,7 @@ mod tests {
             };
             let bytes = entry::build(&metadata, &vec![n as u8; *size]);
             let summary = Arc::new(message::summarize_entry(&bytes).unwrap());
-            cache.push(Entry { position: at(n as u64), bytes, summary, stored_ms: 0 });
+            cache.push(Entry::new(at(n as u64), bytes, summary));
         }
         cache
     }
@@ -366,7 +367,7 @@ mod tests {
         for (metadata, n) in times.iter().zip(0..) {
             let bytes = entry::build(metadata, b"payload");
             let summary = Arc::new(message::summarize_entry(&bytes).unwrap());
-            cache.push(Entry { position: at(n), bytes, summary, stored_ms: 0 });
+            cache.push(Entry::new(at(n), bytes, summary));
         }
         let make = |from| {
             let wanted = Wanted { expired_before_ms: 7, ..wanted(from, to(3)) };

@@ -9,18 +9,39 @@ use bytes::Bytes;
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::message::Summary;
 
+/// Whose producer made an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// From 0x0e01 on; without broker entry metadata.
+    Pulsar,
+    /// One record batch. Only indexed topics take it.
+    Kafka,
+}
+
 /// An entry in memory: what goes out to consumers, and what its metadata said when it was looked at, once.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub position: Position,
-    /// From 0x0e01 on; without broker entry metadata.
+    pub format: Format,
     pub bytes: Bytes,
     pub summary: Arc<Summary>,
     /// When a broker stored it, in ms since 1970; 0 if none has noted that.
     pub stored_ms: u64,
+    /// Of its first message, in an indexed topic.
+    pub index: u64,
 }
 
 impl Entry {
+    /// One of Pulsar's, of which no broker has noted anything.
+    pub(crate) fn new(position: Position, bytes: Bytes, summary: Arc<Summary>) -> Entry {
+        Entry { position, format: Format::Pulsar, bytes, summary, stored_ms: 0, index: 0 }
+    }
+
+    /// The index behind its last message.
+    pub(crate) fn end_index(&self) -> u64 {
+        self.index + u64::from(self.summary.num_messages)
+    }
+
     /// When it was stored, or else published by its producer's clock, in ms since 1970.
     pub(crate) fn time_ms(&self) -> u64 {
         if self.stored_ms > 0 { self.stored_ms } else { self.summary.publish_time }
@@ -177,6 +198,19 @@ impl TailCache {
         }
     }
 
+    pub(crate) fn clear(&mut self) {
+        while !self.entries.is_empty() {
+            self.pop();
+        }
+    }
+
+    /// The entry with this index and those that follow; none if it is older than the cache.
+    pub(crate) fn at_index(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        let first = self.entries.partition_point(|entry| entry.end_index() <= index);
+        let is_there = self.entries.get(first).is_some_and(|entry| entry.index <= index);
+        self.entries.range(if is_there { first } else { self.entries.len() }..)
+    }
+
     pub(crate) fn get(&self, position: Position) -> Option<&Entry> {
         self.at_or_after(position).filter(|entry| entry.position == position)
     }
@@ -228,7 +262,7 @@ mod tests {
     fn entry(position: Position, size: usize) -> Entry {
         let bytes = entry::build(&MessageMetadata::default(), &vec![0; size]);
         let summary = Arc::new(message::summarize_entry(&bytes).unwrap());
-        Entry { position, bytes, summary, stored_ms: 0 }
+        Entry::new(position, bytes, summary)
     }
 
     fn cache(bytes_max: usize) -> TailCache {
@@ -273,7 +307,7 @@ mod tests {
         let part = |n: usize| {
             let bytes = buffer.slice(n * one.bytes.len()..(n + 1) * one.bytes.len());
             let summary = Arc::new(message::summarize_entry(&bytes).unwrap());
-            Entry { position: at(1, n as u64), bytes, summary, stored_ms: 7 }
+            Entry { stored_ms: 7, ..Entry::new(at(1, n as u64), bytes, summary) }
         };
         let mut cache = cache(1 << 20);
         let is_part = |cache: &TailCache, n: usize| {

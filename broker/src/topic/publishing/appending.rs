@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_common::budget::Ticket;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::kafka::batch::Header;
 use magnetar_proto::pulsar::message::{Summary, summarize_entry};
 
 use super::sequences::Numbered;
@@ -14,8 +15,10 @@ use super::{Deduplication, Publishing};
 use crate::managed_ledger::{AppendRefused, Refusal};
 use crate::topic::base::Base;
 use crate::topic::client::{Client, Receipt};
-use crate::topic::delivery::{Entry, with_checksum};
+use crate::topic::conversion;
+use crate::topic::delivery::{Entry, Format, with_checksum};
 use crate::topic::error::TopicError;
+use crate::topic::log::Log;
 use crate::topic::mailbox::Reply;
 use crate::topic::request::{Name, ProducerKey, Publish};
 use crate::topic::upkeep::millis;
@@ -31,7 +34,9 @@ pub(super) struct InFlight {
     client: Arc<dyn Client>,
     sequence_id: u64,
     highest_sequence_id: Option<u64>,
+    format: Format,
     bytes: Bytes,
+    index: Option<u64>,
     summary: Summary,
     kind: Kind,
     /// Gives the bytes back to the publish budget when the receipt is out.
@@ -139,8 +144,8 @@ impl Publishing {
         if sent == Sent::Now && producer.closing.is_some() {
             return;
         }
-        let summary = match check(&publish, base) {
-            Ok(summary) => summary,
+        let Checked { summary, batch, repeats } = match check(&publish, base) {
+            Ok(checked) => checked,
             // The client reacts by reconnecting (or gives up on a terminated topic), so nothing sent later overtakes it.
             Err(error) => {
                 let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
@@ -148,17 +153,21 @@ impl Publishing {
             }
         };
         let highest = publish.highest_sequence_id.unwrap_or(publish.sequence_id);
-        let (position, kind) = match &mut self.deduplication {
-            Some(known) if !known.is_new(&producer.name, highest, &summary) => match self.in_flight.back() {
-                Some(last) => (last.position, Kind::Repeated),
-                None => return producer.client.receipt(receipt(&publish, None)),
+        // Kafka's producers have numbers of their own.
+        let deduplication = self.deduplication.as_mut().filter(|_| batch.is_none());
+        let is_repeated = repeats.is_some()
+            || deduplication.as_ref().is_some_and(|known| !known.is_new(&producer.name, highest, &summary));
+        let (position, index, kind) = match is_repeated {
+            true => match self.in_flight.back() {
+                Some(last) => (last.position, repeats, Kind::Repeated),
+                None => return producer.client.receipt(repeated(&publish, repeats)),
             },
-            deduplication => match base.log.append(publish.headers_and_payload.clone()) {
-                Ok(position) => {
+            false => match store(&publish.headers_and_payload, &summary, batch.as_ref(), base) {
+                Ok((position, index)) => {
                     let count = |known: &mut Deduplication| {
                         (producer.name.clone(), known.push(&producer.name, highest, &summary, base.now_ms()))
                     };
-                    (position, Kind::Entry(deduplication.as_mut().map(count)))
+                    (position, index, Kind::Entry(deduplication.map(count)))
                 }
                 Err(AppendRefused { reason: Refusal::QueueFull, .. }) => {
                     return self.deferred.push_back(publish);
@@ -190,7 +199,9 @@ impl Publishing {
             client: Arc::clone(&producer.client),
             sequence_id: publish.sequence_id,
             highest_sequence_id: publish.highest_sequence_id,
+            format: publish.format,
             bytes: publish.headers_and_payload,
+            index,
             summary,
             kind,
             _ticket: publish.ticket,
@@ -210,15 +221,20 @@ impl Publishing {
                     continue;
                 }
             };
-            if let Some(((name, numbered), known)) = counted.zip(self.deduplication.as_mut()) {
-                known.confirm(&name, numbered, now);
+            if let Some(known) = &mut self.deduplication {
+                known.confirm(counted, now);
+            }
+            if let Some((first, index)) = entry.index.zip(base.index.as_mut()) {
+                index.confirm(first, entry.summary.num_messages);
             }
             self.incoming.add(u64::from(entry.summary.num_messages), entry.bytes.len());
             self.entries_added += 1;
             self.last_publish_ms = now_ms;
             base.cache.push(Entry {
                 position: entry.position,
-                bytes: with_checksum(entry.bytes),
+                format: entry.format,
+                bytes: if entry.format == Format::Pulsar { with_checksum(entry.bytes) } else { entry.bytes },
+                index: entry.index.unwrap_or(0),
                 summary: Arc::new(entry.summary),
                 stored_ms: now_ms,
             });
@@ -279,10 +295,47 @@ impl Publishing {
     }
 }
 
-/// What the message says of itself, if it may be published.
-fn check(publish: &Publish, base: &Base) -> Result<Summary, TopicError> {
+/// Gives its position, and its index if the topic has one.
+fn store(
+    entry: &Bytes,
+    summary: &Summary,
+    batch: Option<&Header>,
+    base: &mut Base,
+) -> Result<(Position, Option<u64>), AppendRefused> {
+    match (&mut base.index, &mut base.log) {
+        (Some(index), Log::Stored(ml)) => {
+            let appended = index.append(ml, entry, summary, batch, base.env.environment.clock.unix_ms());
+            appended.map(|(position, first)| (position, Some(first)))
+        }
+        (_, log) => log.append(entry.clone()).map(|position| (position, None)),
+    }
+}
+
+/// What a message says of itself.
+struct Checked {
+    summary: Summary,
+    /// It is Kafka's.
+    batch: Option<Header>,
+    /// The first index of the batch that it repeats.
+    repeats: Option<u64>,
+}
+
+/// Whether it may be published.
+fn check(publish: &Publish, base: &Base) -> Result<Checked, TopicError> {
     if base.terminated {
         return Err(TopicError::Terminated);
+    }
+    if publish.format == Format::Kafka {
+        let index =
+            base.index.as_ref().ok_or_else(|| TopicError::NotReady("the topic has no index".into()))?;
+        let header = Header::read(&publish.headers_and_payload)
+            .map_err(|error| TopicError::Invalid(error.to_string()))?;
+        let repeats = index.check(&header).map_err(TopicError::Sequence)?;
+        return Ok(Checked {
+            summary: conversion::summary(&header, base.now_ms()),
+            batch: Some(header),
+            repeats,
+        });
     }
     if publish.highest_sequence_id.is_some_and(|highest| highest < publish.sequence_id && highest > 0) {
         return Err(TopicError::Invalid("highest sequence id is below the lowest".into()));
@@ -302,7 +355,7 @@ fn check(publish: &Publish, base: &Base) -> Result<Summary, TopicError> {
             return Err(TopicError::NotAllowed(text));
         }
     }
-    Ok(summary)
+    Ok(Checked { summary, batch: None, repeats: None })
 }
 
 pub(super) fn cost(publish: &Publish) -> usize {
@@ -318,15 +371,17 @@ impl InFlight {
             sequence_id: self.sequence_id,
             highest_sequence_id: self.highest_sequence_id,
             position: matches!(self.kind, Kind::Entry(_)).then_some(position),
+            index: self.index,
         });
     }
 }
 
-fn receipt(publish: &Publish, position: Option<Position>) -> Receipt {
+fn repeated(publish: &Publish, index: Option<u64>) -> Receipt {
     Receipt {
         producer_id: publish.key.producer_id,
         sequence_id: publish.sequence_id,
         highest_sequence_id: publish.highest_sequence_id,
-        position,
+        position: None,
+        index,
     }
 }

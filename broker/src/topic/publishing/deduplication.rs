@@ -65,8 +65,11 @@ impl Deduplication {
         self.sequences.push(producer, highest, entry, now_ms)
     }
 
-    pub(crate) fn confirm(&mut self, producer: &Name, numbered: Numbered, now: Duration) {
-        self.sequences.confirm(producer, numbered);
+    /// An entry is durable. One that was not counted moves the cursor all the same, or that would hold its ledger.
+    pub(crate) fn confirm(&mut self, counted: Option<(Name, Numbered)>, now: Duration) {
+        if let Some((producer, numbered)) = counted {
+            self.sequences.confirm(&producer, numbered);
+        }
         self.entries += 1;
         self.snapshot_at.get_or_insert(now + self.snapshot_after);
     }

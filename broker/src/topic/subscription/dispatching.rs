@@ -318,6 +318,7 @@ impl Subscription {
             }
             return Outcome::Taken;
         }
+        let entry = &*entry.for_pulsar();
         if self.filters_out(entry, cx) {
             self.ack_entry(position, cx);
             return Outcome::Taken;

@@ -93,6 +93,11 @@ impl Subscriptions {
         self.throttle.share(shared);
     }
 
+    /// The rate of all together, which holds for those who read by index as well.
+    pub(super) fn rate(&mut self) -> &mut Throttle {
+        &mut self.throttle
+    }
+
     /// Acts on the topic's policies from now on.
     pub(super) fn set_policies(&mut self, base: &Base, other_dead_letters: bool) {
         self.subscribing.clear();

@@ -1,3 +1,4 @@
+use crate::topic::Format;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -78,6 +79,7 @@ fn send(peer: &Peer, sequence_id: u64) {
         sequence_id,
         highest_sequence_id: None,
         is_chunk: false,
+        format: Format::Pulsar,
         headers_and_payload: entry::build(&metadata, sequence_id.to_string().as_bytes()),
         ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
     });

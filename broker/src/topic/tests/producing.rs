@@ -1,4 +1,5 @@
 use super::support::*;
+use crate::topic::Format;
 use crate::topic::*;
 use magnetar_common::budget::ByteBudget;
 use magnetar_proto::pulsar::entry;
@@ -14,6 +15,7 @@ async fn each_send_gets_its_receipt_in_order_with_its_own_numbers() {
             sequence_id: n * 10,
             highest_sequence_id: Some(n * 10 + 9),
             is_chunk: false,
+            format: Format::Pulsar,
             headers_and_payload: entry::build(&batch_of(10), b"x"),
             ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
         });
@@ -198,6 +200,7 @@ async fn unreadable_metadata_is_refused_and_the_topic_lives_on() {
         sequence_id: 5,
         highest_sequence_id: None,
         is_chunk: false,
+        format: Format::Pulsar,
         headers_and_payload: b"\x0e\x01garbage"[..].into(),
         ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
     });

@@ -1,5 +1,6 @@
 //! A cluster in the process, and peers that stand for connections.
 
+use crate::topic::Format;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -223,6 +224,7 @@ impl Peer {
             sequence_id: self.sent,
             highest_sequence_id: None,
             is_chunk: false,
+            format: Format::Pulsar,
             headers_and_payload: entry::build(&metadata, text.as_bytes()),
             ticket: ByteBudget::new(1 << 20).try_acquire(1).unwrap(),
         });

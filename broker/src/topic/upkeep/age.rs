@@ -118,7 +118,7 @@ mod tests {
 
     fn claimed(ages: &Ages, position: Position, publish_time: u64) -> u64 {
         let summary = Summary { publish_time, ..Summary::default() };
-        let entry = Entry { position, bytes: Default::default(), summary: summary.into(), stored_ms: 0 };
+        let entry = Entry::new(position, Default::default(), summary.into());
         ages.span(&list(), position, 4 * HOUR).time_of(&entry)
     }
 

@@ -101,7 +101,8 @@ impl Upkeep {
         let list = base.log.ledgers();
         let is_marked = || base.terminated || base.log.stored().is_ok_and(|ml| !ml.properties().is_empty());
         let holds_nothing = || {
-            let has_entries = list.count_after(list.earliest()) > 0;
+            // Offsets that consumers have stored must keep their meaning.
+            let has_entries = list.count_after(list.earliest()) > 0 || list.next_index() > Some(0);
             !is_marked() && rooms.publishing.deduplication().is_none() && !has_entries
         };
         let is_alone = subscriptions.is_empty() && rooms.compaction.is_none();

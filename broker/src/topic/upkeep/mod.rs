@@ -65,8 +65,8 @@ impl Rooms<'_> {
         self.subscriptions.slowest_durable().into_iter().chain(deduplication).chain(compaction).min()
     }
 
-    fn is_used(&self) -> bool {
-        self.publishing.is_used() || self.subscriptions.is_used()
+    pub(super) fn is_used(&self) -> bool {
+        self.publishing.is_used() || self.subscriptions.is_used() || self.base.index_readers() > 0
     }
 }
 
@@ -140,7 +140,7 @@ impl Upkeep {
 
     /// Everything up to there is to go, whatever retention says.
     pub(super) fn truncate(&mut self, last: Position) {
-        self.truncate = Some(last);
+        self.truncate = self.truncate.max(Some(last));
     }
 
     /// Why producers are refused, while a quota is exceeded.
@@ -238,7 +238,9 @@ impl Upkeep {
 
     /// Whether no subscription, and no reader, needs the last ledger any more. What was never consumed stays for who comes.
     pub(super) fn is_read_by_all(&self, rooms: &Rooms<'_>) -> bool {
-        !self.waits_for_readers(rooms.base) && rooms.subscriptions.are_marks_all(rooms.base.log.ledgers())
+        !self.waits_for_readers(rooms.base)
+            && rooms.base.index_readers() == 0
+            && rooms.subscriptions.are_marks_all(rooms.base.log.ledgers())
     }
 
     /// Lets go of ledgers, and of the one in use if it is old or was left alone.
@@ -269,6 +271,10 @@ impl Upkeep {
 /// Entries that all connected consumers have acknowledged need not be in memory.
 fn release_cache(rooms: &mut Rooms<'_>) {
     rooms.subscriptions.release_runs();
+    // Those who read by index acknowledge nothing.
+    if rooms.base.index_readers() > 0 {
+        return;
+    }
     let position = match rooms.subscriptions.acknowledged_by_present() {
         Some(mark) => mark.position(),
         None => rooms.base.log.last_confirmed(),

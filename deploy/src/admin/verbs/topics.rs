@@ -65,6 +65,12 @@ pub(super) const VERBS: &[Verb] = &[
         "Why nothing is delivered to a subscription, or nothing published",
     )
     .or("subscription", "/{topic}/subscription/{subscription}/why"),
+    get(
+        "kafka-groups",
+        "/{topic}/kafkaGroups",
+        &[TOPIC],
+        "Kafka's groups that have offsets in it, with their lag",
+    ),
     delete("truncate", "/{topic}/truncate", &[TOPIC], "Drop all messages, whatever retention says"),
     put(
         "compact",

@@ -1,0 +1,142 @@
+//! Which member is to read which partition, where the coordinator decides that. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Partitions by the id of their topic and their number.
+pub(crate) type Partitions = BTreeSet<(u128, i32)>;
+
+/// A topic that a member reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Subscribed {
+    pub(crate) id: u128,
+    /// As the member spells it.
+    pub(crate) name: String,
+    pub(crate) partitions: i32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Assignor {
+    /// As even as can be, and as little moved as can be.
+    #[default]
+    Uniform,
+    /// Of each topic the same numbers, so that topics can be joined by key.
+    Range,
+}
+
+impl Assignor {
+    pub(crate) fn named(name: &str) -> Option<Assignor> {
+        [Assignor::Uniform, Assignor::Range].into_iter().find(|assignor| assignor.name() == name)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Assignor::Uniform => "uniform",
+            Assignor::Range => "range",
+        }
+    }
+
+    /// A share for each member, which is given with its topics and its share so far.
+    pub(super) fn assign(self, members: &[(&[Subscribed], &Partitions)]) -> Vec<Partitions> {
+        // Members learn of more partitions one after the other.
+        let mut topics = BTreeMap::<u128, (i32, Vec<usize>)>::new();
+        for (member, topic) in members
+            .iter()
+            .enumerate()
+            .flat_map(|(at, (topics, _))| topics.iter().map(move |topic| (at, topic)))
+        {
+            let (partitions, readers) = topics.entry(topic.id).or_default();
+            *partitions = topic.partitions.max(*partitions);
+            readers.push(member);
+        }
+        let mut shares = vec![Partitions::new(); members.len()];
+        match self {
+            Assignor::Range => topics
+                .iter()
+                .for_each(|(id, (partitions, readers))| range(*id, *partitions, readers, &mut shares)),
+            Assignor::Uniform => uniform(&topics, members, &mut shares),
+        }
+        shares
+    }
+}
+
+fn range(id: u128, partitions: i32, readers: &[usize], shares: &mut [Partitions]) {
+    let (mut numbers, count) = (0..partitions, partitions as usize);
+    for (rank, member) in readers.iter().enumerate() {
+        let own = count / readers.len() + usize::from(rank < count % readers.len());
+        shares[*member].extend(numbers.by_ref().take(own).map(|number| (id, number)));
+    }
+}
+
+fn uniform(
+    topics: &BTreeMap<u128, (i32, Vec<usize>)>,
+    members: &[(&[Subscribed], &Partitions)],
+    shares: &mut [Partitions],
+) {
+    let mut owners = BTreeMap::new();
+    for (member, (_, before)) in members.iter().enumerate() {
+        let may_keep = |(id, number): &&(u128, i32)| {
+            topics.get(id).is_some_and(|(partitions, readers)| {
+                number < partitions && readers.binary_search(&member).is_ok()
+            })
+        };
+        shares[member] = before.iter().filter(may_keep).copied().collect();
+        owners.extend(shares[member].iter().map(|partition| (*partition, member)));
+    }
+    // Free partitions first. After that each move lowers the sum of the squares of the shares, so this ends.
+    for may_move in std::iter::once(false).chain(std::iter::repeat(true)) {
+        let mut has_moved = false;
+        for (partition, readers) in topics
+            .iter()
+            .flat_map(|(id, (count, readers))| (0..*count).map(move |number| ((*id, number), readers)))
+        {
+            let least =
+                *readers.iter().min_by_key(|member| shares[**member].len()).expect("one has named the topic");
+            match owners.get(&partition) {
+                Some(&owner) if may_move && shares[owner].len() > shares[least].len() + 1 => {
+                    has_moved |= shares[owner].remove(&partition)
+                }
+                Some(_) => continue,
+                None => {}
+            }
+            shares[least].insert(partition);
+            owners.insert(partition, least);
+        }
+        if may_move && !has_moved {
+            break;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn topic(id: u128, partitions: i32) -> Subscribed {
+        Subscribed { id, name: String::new(), partitions }
+    }
+
+    proptest! {
+        #[test]
+        fn a_new_member_takes_an_even_share_and_nothing_else_moves(members in 1_usize..9, partitions in 1..40) {
+            let (topics, none) = ([topic(1, partitions), topic(2, 3)], Partitions::new());
+            let before = Assignor::Uniform.assign(&vec![(&topics[..], &none); members]);
+            let after = Assignor::Uniform.assign(&Vec::from_iter(before.iter().chain([&none]).map(|share| (&topics[..], share))));
+            let sizes = Vec::from_iter(after.iter().map(Partitions::len));
+            prop_assert!(sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1);
+            prop_assert_eq!((sizes.iter().sum(), Partitions::from_iter(after.iter().flatten().copied()).len()), (partitions as usize + 3, partitions as usize + 3));
+            prop_assert!(before.iter().zip(&after).all(|(before, after)| after.is_subset(before)));
+        }
+    }
+
+    #[test]
+    fn ranges_are_the_same_in_each_topic_and_only_for_its_readers() {
+        let (both, other, none) = ([topic(1, 3), topic(2, 3)], [topic(3, 1)], Partitions::new());
+        let shares = Assignor::Range.assign(&[(&both, &none), (&other, &none), (&both, &none)]);
+        assert_eq!(
+            shares,
+            [[(1, 0), (1, 1), (2, 0), (2, 1)].into(), [(3, 0)].into(), Partitions::from([(1, 2), (2, 2)])]
+        );
+    }
+}

@@ -1,0 +1,512 @@
+//! The classic protocol: all members join, one of them assigns the partitions, and all fetch their share. No IO.
+//!
+//! ```text
+//! Empty ─join─> Preparing ─all have joined, or time is over─> Completing ─the leader syncs─> Stable
+//!                   ^──────────────── a member comes, goes or changes ──────────┴───────────────┘
+//! ```
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_proto::kafka::Code;
+
+use super::group::{MEMBERS_MAX, MemberDescription, Who};
+use super::outbox::{Outbox, Reply};
+
+/// A group that was empty waits until no member has come for so long: they mostly start together.
+pub(super) const QUIET: Duration = Duration::from_millis(500);
+
+/// What all members tell of themselves. With the leader's assignment it must fit one record.
+const METADATA_BYTES_MAX: usize = 2 << 20;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum State {
+    #[default]
+    Empty,
+    /// Collects joins: not beyond `until`, and at least up to `quiet_until`.
+    Preparing {
+        until: Duration,
+        quiet_until: Duration,
+    },
+    Completing,
+    Stable,
+}
+
+pub(crate) struct Join {
+    /// Its generation does not count.
+    pub(crate) who: Who,
+    /// For a member that has none.
+    pub(crate) fresh_id: String,
+    /// A new member is first told its id, so that one that gives up leaves nothing to wait for.
+    pub(crate) takes_id_first: bool,
+    /// A leader can be told not to assign.
+    pub(crate) can_skip_assignment: bool,
+    pub(crate) client_id: String,
+    pub(crate) host: String,
+    pub(crate) session: Duration,
+    pub(crate) rebalance: Duration,
+    pub(crate) protocol_type: String,
+    /// By preference, each with what it tells the leader.
+    pub(crate) protocols: Vec<(String, Bytes)>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Joined {
+    pub(crate) member_id: String,
+    pub(crate) generation: i32,
+    pub(crate) protocol: String,
+    pub(crate) leader: String,
+    pub(crate) skips_assignment: bool,
+    /// For the leader: id, instance and metadata of each.
+    pub(crate) members: Vec<(String, Option<String>, Bytes)>,
+}
+
+pub(crate) struct SyncRequest {
+    pub(crate) who: Who,
+    pub(crate) protocol_type: Option<String>,
+    pub(crate) protocol: Option<String>,
+    /// Of the leader, by member.
+    pub(crate) assignments: HashMap<String, Bytes>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Synced {
+    pub(crate) protocol_type: String,
+    pub(crate) protocol: String,
+    pub(crate) assignment: Bytes,
+}
+
+#[derive(Default)]
+pub(super) struct Member {
+    /// Of a static member, which keeps its share over a restart.
+    pub(super) instance: Option<String>,
+    pub(super) client_id: String,
+    pub(super) host: String,
+    pub(super) session: Duration,
+    pub(super) rebalance: Duration,
+    pub(super) protocols: Vec<(String, Bytes)>,
+    pub(super) assignment: Bytes,
+    /// Does not count while it waits for an answer.
+    pub(super) expires: Duration,
+    /// It must have asked for its share by then.
+    pub(super) sync_by: Option<Duration>,
+    pub(super) joining: Option<Reply<Joined>>,
+    pub(super) syncing: Option<Reply<Synced>>,
+}
+
+impl Member {
+    pub(super) fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        let is_waiting = self.joining.is_some() || self.syncing.is_some();
+        (!is_waiting).then(|| self.sync_by.map_or(self.expires, |by| by.min(self.expires)))
+    }
+
+    fn told_bytes(&self) -> usize {
+        let texts = self.client_id.len() + self.instance.as_ref().map_or(0, String::len);
+        size_of::<Member>()
+            + 2 * texts
+            + self.protocols.iter().map(|(name, metadata)| 64 + name.len() + metadata.len()).sum::<usize>()
+    }
+
+    fn refuse(&mut self, code: Code, out: &mut Outbox) {
+        self.joining.take().into_iter().for_each(|reply| out.answer(reply, Err(code)));
+        self.syncing.take().into_iter().for_each(|reply| out.answer(reply, Err(code)));
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Classic {
+    pub(super) state: State,
+    pub(super) generation: i32,
+    pub(super) protocol_type: String,
+    /// Empty while there is none.
+    pub(super) protocol: String,
+    pub(super) leader: String,
+    pub(super) members: BTreeMap<String, Member>,
+    /// Ids that were told and not used yet, with their end.
+    pub(super) reserved: HashMap<String, Duration>,
+    /// It has come to rest in another state than the stored one.
+    pub(super) is_changed: bool,
+}
+
+impl Classic {
+    pub(super) fn join(&mut self, join: Join, reply: Reply<Joined>, out: &mut Outbox) {
+        let id = match self.admit(&join, out.now) {
+            Ok(id) => id,
+            Err(code) => return out.answer(reply, Err(code)),
+        };
+        let former_leader = self.leader.clone();
+        let is_replaced = self.replace_instance(&join, &id, out);
+        let is_new = !self.members.contains_key(&id);
+        let member = self.members.entry(id.clone()).or_default();
+        let is_changed = match is_replaced {
+            true => !is_same_subscription(
+                &join.protocol_type,
+                member.metadata(&self.protocol),
+                &join.protocols,
+                &self.protocol,
+            ),
+            false => member.protocols != join.protocols,
+        };
+        member.refuse(Code::RebalanceInProgress, out);
+        if is_new {
+            member.instance = join.who.instance;
+        }
+        (member.client_id, member.host, member.protocols) = (join.client_id, join.host, join.protocols);
+        (member.session, member.rebalance, member.expires) =
+            (join.session, join.rebalance, out.now + join.session);
+        self.protocol_type = join.protocol_type;
+        let is_settled = match self.state {
+            _ if is_new || is_changed => false,
+            // The leader may have assigned to the id of before.
+            State::Completing => !is_replaced,
+            // A leader joins when the partitions have changed.
+            State::Stable => is_replaced || id != self.leader,
+            State::Empty | State::Preparing { .. } => false,
+        };
+        if !is_settled {
+            member.joining = Some(reply);
+            self.prepare(out);
+            if let State::Preparing { until, quiet_until } = &mut self.state
+                && is_new
+                && *quiet_until > out.now
+            {
+                *quiet_until = (out.now + QUIET).min(*until);
+            }
+            return self.complete(out);
+        }
+        self.is_changed |= is_replaced;
+        let mut joined = self.joined(&id);
+        if is_replaced && id == self.leader {
+            // It must not assign anew: nobody would fetch that.
+            match join.can_skip_assignment {
+                true => joined.skips_assignment = true,
+                false => (joined.leader, joined.members) = (former_leader, Vec::new()),
+            }
+        }
+        out.answer(reply, Ok(joined));
+    }
+
+    /// The id under which it joins.
+    fn admit(&mut self, join: &Join, now: Duration) -> Result<String, Code> {
+        let who = &join.who;
+        let is_itself = |id: &str, member: &Member| {
+            id == who.member || (who.instance.is_some() && member.instance == who.instance)
+        };
+        let others =
+            || self.members.iter().filter(|(id, member)| !is_itself(id, member)).map(|(_, member)| member);
+        let is_common = |(name, _): &(String, Bytes)| others().all(|member| member.metadata(name).is_some());
+        let is_of_type = others().next().is_none() || join.protocol_type == self.protocol_type;
+        if join.protocol_type.is_empty() || !is_of_type || !join.protocols.iter().any(is_common) {
+            return Err(Code::InconsistentGroupProtocol);
+        }
+        let own_bytes: usize =
+            join.protocols.iter().map(|(name, metadata)| 64 + name.len() + metadata.len()).sum();
+        if others().count().max(self.reserved.len()) >= MEMBERS_MAX
+            || others().map(Member::told_bytes).sum::<usize>() + own_bytes > METADATA_BYTES_MAX
+        {
+            return Err(Code::GroupMaxSizeReached);
+        }
+        if !who.member.is_empty() {
+            if self.reserved.remove(&who.member).is_none() || self.holder(&who.instance).is_some() {
+                self.check_member(who)?;
+            }
+            return Ok(who.member.clone());
+        }
+        if join.takes_id_first && who.instance.is_none() {
+            self.reserved.insert(join.fresh_id.clone(), now + join.session);
+            return Err(Code::MemberIdRequired);
+        }
+        Ok(join.fresh_id.clone())
+    }
+
+    /// A static member that was started again takes the place of its former self, which is fenced from now on.
+    fn replace_instance(&mut self, join: &Join, id: &str, out: &mut Outbox) -> bool {
+        let former = self.holder(&join.who.instance).filter(|former| *former != id).cloned();
+        let Some((former, mut member)) = former.and_then(|former| self.members.remove_entry(&former)) else {
+            return false;
+        };
+        member.refuse(Code::FencedInstanceId, out);
+        self.members.insert(id.into(), member);
+        if self.leader == former {
+            self.leader = id.into();
+        }
+        true
+    }
+
+    fn holder(&self, instance: &Option<String>) -> Option<&String> {
+        instance.as_ref()?;
+        self.members.iter().find(|(_, member)| member.instance == *instance).map(|(id, _)| id)
+    }
+
+    fn check_member(&self, who: &Who) -> Result<(), Code> {
+        match self.holder(&who.instance) {
+            Some(id) if *id != who.member => Err(Code::FencedInstanceId),
+            None if who.instance.is_some() || !self.members.contains_key(&who.member) => {
+                Err(Code::UnknownMemberId)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Any request of a member of this generation is a sign of life.
+    pub(super) fn hear(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
+        self.check_member(who)?;
+        let member = self.members.get_mut(&who.member).filter(|_| who.generation == self.generation);
+        let member = member.ok_or(Code::IllegalGeneration)?;
+        member.expires = now + member.session;
+        Ok(member)
+    }
+
+    pub(super) fn heartbeat(&mut self, who: &Who, now: Duration) -> Result<(), Code> {
+        self.hear(who, now)?;
+        match self.state {
+            State::Preparing { .. } => Err(Code::RebalanceInProgress),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn sync(&mut self, mut sync: SyncRequest, reply: Reply<Synced>, out: &mut Outbox) {
+        let differs = |told: &Option<String>, known: &str| told.as_ref().is_some_and(|told| told != known);
+        let refusal = match self.state {
+            _ if differs(&sync.protocol_type, &self.protocol_type)
+                || differs(&sync.protocol, &self.protocol) =>
+            {
+                Some(Code::InconsistentGroupProtocol)
+            }
+            State::Preparing { .. } => Some(Code::RebalanceInProgress),
+            _ => None,
+        };
+        match self.hear(&sync.who, out.now).and_then(|member| refusal.map_or(Ok(member), Err)) {
+            Ok(member) => {
+                member.refuse(Code::RebalanceInProgress, out);
+                (member.syncing, member.sync_by) = (Some(reply), None);
+            }
+            Err(code) => return out.answer(reply, Err(code)),
+        }
+        if self.state == State::Completing && sync.who.member == self.leader {
+            for (id, member) in &mut self.members {
+                member.assignment = sync.assignments.remove(id).unwrap_or_default();
+            }
+            (self.state, self.is_changed) = (State::Stable, true);
+        }
+        for member in self.members.values_mut().filter(|_| self.state == State::Stable) {
+            if let Some(reply) = member.syncing.take() {
+                member.expires = out.now + member.session;
+                let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
+                out.answer(
+                    reply,
+                    Ok(Synced { protocol_type, protocol, assignment: member.assignment.clone() }),
+                );
+            }
+        }
+    }
+
+    /// An operator names a static member by its instance alone.
+    pub(super) fn leave(&mut self, mut who: Who, out: &mut Outbox) -> Result<(), Code> {
+        if who.member.is_empty() {
+            who.member = self.holder(&who.instance).cloned().unwrap_or_default();
+        }
+        if self.reserved.remove(&who.member).is_none() {
+            self.check_member(&who)?;
+            self.remove(&who.member, out);
+        }
+        self.complete(out);
+        Ok(())
+    }
+
+    fn remove(&mut self, id: &str, out: &mut Outbox) {
+        self.members.remove(id).into_iter().for_each(|mut member| member.refuse(Code::UnknownMemberId, out));
+        self.prepare(out);
+    }
+
+    pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
+        let own = match self.state {
+            State::Preparing { until, quiet_until } => {
+                Some(if quiet_until > now { quiet_until } else { until })
+            }
+            _ => None,
+        };
+        self.members
+            .values()
+            .filter_map(Member::deadline)
+            .chain(self.reserved.values().copied())
+            .chain(own)
+            .min()
+    }
+
+    pub(super) fn on_timer(&mut self, out: &mut Outbox) {
+        self.reserved.retain(|_, until| *until > out.now);
+        let silent =
+            self.members.iter().filter(|(_, member)| member.deadline().is_some_and(|at| at <= out.now));
+        for id in Vec::from_iter(silent.map(|(id, _)| id.clone())) {
+            self.remove(&id, out);
+        }
+        self.complete(out);
+    }
+
+    fn rebalance_end(&self, now: Duration) -> Duration {
+        now + self.members.values().map(|member| member.rebalance).max().unwrap_or_default()
+    }
+
+    /// Begins a rebalance unless joins are being collected.
+    fn prepare(&mut self, out: &mut Outbox) {
+        let until = self.rebalance_end(out.now);
+        self.state = match self.state {
+            State::Preparing { .. } => return,
+            State::Empty => State::Preparing { until, quiet_until: (out.now + QUIET).min(until) },
+            State::Completing | State::Stable => State::Preparing { until, quiet_until: out.now },
+        };
+        for member in self.members.values_mut() {
+            member.sync_by = None;
+            if let Some(reply) = member.syncing.take() {
+                member.expires = out.now + member.session;
+                out.answer(reply, Err(Code::RebalanceInProgress));
+            }
+        }
+    }
+
+    /// Begins the next generation if its time has come.
+    fn complete(&mut self, out: &mut Outbox) {
+        let State::Preparing { until, quiet_until } = self.state else { return };
+        let are_all_here =
+            self.reserved.is_empty() && self.members.values().all(|member| member.joining.is_some());
+        if out.now < until && !self.members.is_empty() && (out.now < quiet_until || !are_all_here) {
+            return;
+        }
+        // A static member stays until its session ends.
+        self.members.retain(|_, member| member.joining.is_some() || member.instance.is_some());
+        let joined = Vec::from_iter(
+            self.members.iter().filter(|(_, member)| member.joining.is_some()).map(|(id, _)| id.clone()),
+        );
+        if joined.is_empty() && !self.members.is_empty() {
+            self.state =
+                State::Preparing { until: self.rebalance_end(out.now).max(out.now + QUIET), quiet_until };
+            return;
+        }
+        (self.generation, self.protocol) = (self.generation.wrapping_add(1).max(1), self.vote());
+        if !joined.contains(&self.leader) {
+            self.leader = joined.first().cloned().unwrap_or_default();
+        }
+        self.state = if joined.is_empty() { State::Empty } else { State::Completing };
+        self.is_changed |= joined.is_empty();
+        let sync_by = self.rebalance_end(out.now);
+        for id in joined {
+            let (answer, member) = (self.joined(&id), self.members.get_mut(&id).expect("it has joined"));
+            (member.expires, member.sync_by) = (out.now + member.session, Some(sync_by));
+            member
+                .joining
+                .take()
+                .into_iter()
+                .zip([answer])
+                .for_each(|(reply, answer)| out.answer(reply, Ok(answer)));
+        }
+    }
+
+    /// Each votes for its first choice among the protocols that all know.
+    fn vote(&self) -> String {
+        let Some(first) = self.members.values().next() else { return String::new() };
+        let is_common = |name: &&String| self.members.values().all(|member| member.metadata(name).is_some());
+        let mut votes = Vec::from_iter(
+            first.protocols.iter().map(|(name, _)| name).filter(is_common).map(|name| (name, 0)),
+        );
+        for member in self.members.values() {
+            let choice = member
+                .protocols
+                .iter()
+                .find_map(|(name, _)| votes.iter().position(|(common, _)| *common == name));
+            choice.into_iter().for_each(|choice| votes[choice].1 += 1);
+        }
+        votes
+            .into_iter()
+            .rev()
+            .max_by_key(|(_, votes)| *votes)
+            .map(|(name, _)| name.clone())
+            .unwrap_or_default()
+    }
+
+    fn joined(&self, id: &str) -> Joined {
+        let told = |(id, member): (&String, &Member)| {
+            (
+                id.clone(),
+                member.instance.clone(),
+                member.metadata(&self.protocol).cloned().unwrap_or_default(),
+            )
+        };
+        Joined {
+            member_id: id.into(),
+            generation: self.generation,
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            skips_assignment: false,
+            members: if id == self.leader { self.members.iter().map(told).collect() } else { Vec::new() },
+        }
+    }
+
+    /// The topics that the members read. `None`: they are no consumers, or cannot be understood.
+    pub(super) fn topics(&self) -> Option<Vec<String>> {
+        let all = self.members.values().flat_map(|member| &member.protocols);
+        let topics: Option<Vec<_>> =
+            all.map(|(_, metadata)| subscribed(&self.protocol_type, metadata)).collect();
+        Some(topics?.concat())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.members.values().map(|member| member.told_bytes() + member.assignment.len()).sum::<usize>()
+            + self.reserved.keys().map(|id| 64 + id.len()).sum::<usize>()
+    }
+
+    pub(super) fn state_name(&self) -> &'static str {
+        match self.state {
+            State::Empty => "Empty",
+            State::Preparing { .. } => "PreparingRebalance",
+            State::Completing => "CompletingRebalance",
+            State::Stable => "Stable",
+        }
+    }
+
+    /// Metadata and assignments are of one generation only while the group is stable.
+    pub(super) fn describe(&self) -> Vec<MemberDescription> {
+        let settled = |bytes: Option<&Bytes>| {
+            bytes.filter(|_| self.state == State::Stable).cloned().unwrap_or_default()
+        };
+        let describe = |(id, member): (&String, &Member)| MemberDescription {
+            id: id.clone(),
+            instance: member.instance.clone(),
+            client_id: member.client_id.clone(),
+            host: member.host.clone(),
+            metadata: settled(member.metadata(&self.protocol)),
+            assignment: settled(Some(&member.assignment)),
+            ..Default::default()
+        };
+        self.members.iter().map(describe).collect()
+    }
+}
+
+/// A consumer's metadata begins with a version and its topics.
+fn subscribed(protocol_type: &str, metadata: &Bytes) -> Option<Vec<String>> {
+    use magnetar_proto::kafka::primitives::{read_i16, read_i32, read_string};
+    let rest = &mut metadata.clone();
+    read_i16(rest).ok().filter(|_| protocol_type == "consumer")?;
+    let topics = (0..read_i32(rest).ok()?).map(|_| Some(read_string(rest).ok()?.to_string()));
+    let mut topics = topics.collect::<Option<Vec<_>>>()?;
+    topics.sort();
+    Some(topics)
+}
+
+/// The rest of a consumer's metadata, such as the partitions that it has, differs after a restart.
+fn is_same_subscription(
+    protocol_type: &str,
+    before: Option<&Bytes>,
+    now: &[(String, Bytes)],
+    protocol: &str,
+) -> bool {
+    let now = now.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata);
+    before
+        .zip(now)
+        .is_some_and(|(before, now)| subscribed(protocol_type, before) == subscribed(protocol_type, now))
+}

@@ -1,0 +1,242 @@
+//! Groups on a clock that the tests move.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_proto::kafka::Code;
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::classic::{QUIET, Synced};
+use super::group::OFFSETS_KEPT_MS;
+use super::table::{NAMESPACE_BYTES_MAX, SWEEP_EVERY, Table};
+use super::*;
+
+const SESSION: Duration = Duration::from_secs(10);
+const REBALANCE: Duration = Duration::from_secs(30);
+
+type Pending<T> = Receiver<Result<T, Code>>;
+
+struct World {
+    table: Table,
+    name: GroupName,
+    log: Vec<(Bytes, Option<Bytes>)>,
+}
+
+fn who(member: &str, generation: i32) -> Who {
+    Who { member: member.into(), instance: None, generation }
+}
+
+fn offset(number: i32, offset: i64, at_ms: u64) -> (Partition, Committed) {
+    (
+        ("t".parse().unwrap(), number),
+        Committed { offset, leader_epoch: -1, metadata: "m".into(), at_ms, topic_id: 7 },
+    )
+}
+
+impl World {
+    fn new() -> World {
+        World {
+            table: Table::new(Duration::ZERO),
+            name: GroupName::parse("public/default/g").unwrap(),
+            log: Vec::new(),
+        }
+    }
+
+    fn store(&mut self) {
+        self.log.append(&mut self.table.out.records);
+        self.table.out.answers.drain(..).for_each(|answer| answer());
+    }
+
+    /// Only the timers that the table asks for run.
+    fn pass(&mut self, time: Duration) {
+        let end = self.table.out.now + time;
+        while self.table.out.now < end {
+            let now = self.table.deadline.min(end);
+            (self.table.out.now, self.table.out.now_ms) = (now, now.as_millis() as u64);
+            if self.table.deadline <= now {
+                self.table.on_timer();
+            }
+        }
+        self.store();
+    }
+
+    fn fail_over(&mut self) {
+        self.store();
+        let out = std::mem::take(&mut self.table.out);
+        self.table = Table::new(out.now);
+        for (key, value) in self.log.clone() {
+            let (name, stored) = records::read(key, value, out.now).unwrap();
+            self.table.restore(name, stored);
+        }
+        self.table.out = out;
+        self.table.on_timer();
+    }
+
+    /// Under its id if that is known; else it is the id that it gets.
+    fn join_as(&mut self, id: &str, instance: Option<&str>) -> Pending<Joined> {
+        let is_known =
+            self.table.groups.get(&self.name).is_some_and(|group| group.classic.members.contains_key(id));
+        let join = Join {
+            who: Who { instance: instance.map(Into::into), ..who(if is_known { id } else { "" }, -1) },
+            fresh_id: id.into(),
+            takes_id_first: false,
+            can_skip_assignment: true,
+            client_id: "c".into(),
+            host: "h".into(),
+            session: SESSION,
+            rebalance: REBALANCE,
+            protocol_type: "consumer".into(),
+            protocols: vec![("range".into(), Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\0\0\0\0"))],
+        };
+        let (reply, pending) = oneshot::channel();
+        self.table.join(&self.name, join, reply);
+        self.store();
+        pending
+    }
+
+    /// A leader gives each its own id as its share.
+    fn sync(&mut self, id: &str, generation: i32) -> Pending<Synced> {
+        let assignments = ["a", "b"].map(|id| (id.to_owned(), Bytes::from(id))).into();
+        let (reply, pending) = oneshot::channel();
+        self.table.sync(
+            &self.name,
+            SyncRequest { who: who(id, generation), protocol_type: None, protocol: None, assignments },
+            reply,
+        );
+        self.store();
+        pending
+    }
+
+    /// Members `a` and `b` in generation 1.
+    fn stable(instance_of_a: Option<&str>) -> World {
+        let mut world = World::new();
+        let _joins = [world.join_as("a", instance_of_a), world.join_as("b", None)];
+        world.pass(QUIET);
+        let mut follower = world.sync("b", 1);
+        assert!(follower.try_recv().is_err(), "it waits for the leader");
+        world.sync("a", 1);
+        assert_eq!(follower.try_recv().unwrap().unwrap().assignment, "b");
+        world
+    }
+
+    fn heartbeat(&mut self, id: &str, generation: i32) -> Result<(), Code> {
+        self.table.heartbeat(&self.name, &who(id, generation))
+    }
+
+    /// A member of the consumer protocol that reads two partitions. Gives its epoch, and its share if it is told.
+    fn beat(&mut self, id: &str, epoch: i32, owned: &[i32]) -> Result<(i32, Option<Vec<i32>>), Code> {
+        let beat = Beat {
+            who: who(id, epoch),
+            rebalance: (epoch == 0).then_some(REBALANCE),
+            topics: vec![Subscribed { id: 7, name: "t".into(), partitions: 2 }],
+            owned: Some(owned.iter().map(|number| (7, *number)).collect()),
+            ..Beat::default()
+        };
+        let told = self.table.consumer_heartbeat(&self.name, beat)?;
+        Ok((told.epoch, told.assignment.map(|share| share.into_iter().map(|(_, number)| number).collect())))
+    }
+}
+
+#[test]
+fn a_silent_member_is_removed_and_the_others_share_anew() {
+    let mut world = World::stable(None);
+    world.pass(SESSION / 2);
+    assert_eq!(world.heartbeat("b", 1), Ok(()));
+    world.pass(SESSION / 2);
+    assert_eq!(
+        [world.heartbeat("a", 1), world.heartbeat("b", 1)],
+        [Err(Code::UnknownMemberId), Err(Code::RebalanceInProgress)]
+    );
+    let joined = world.join_as("b", None).try_recv().unwrap().unwrap();
+    assert_eq!((joined.generation, &*joined.leader, joined.members.len()), (2, "b", 1));
+    assert_eq!(
+        world.table.commit(&world.name, &who("b", 1), vec![offset(0, 1, 0)]),
+        Err(Code::IllegalGeneration)
+    );
+}
+
+#[test]
+fn a_member_that_lives_and_does_not_join_is_left_out_in_the_end() {
+    let mut world = World::stable(None);
+    let [mut new, _old] = [world.join_as("c", None), world.join_as("b", None)];
+    for _ in 0..6 {
+        assert!(new.try_recv().is_err());
+        assert_eq!(world.heartbeat("a", 1), Err(Code::RebalanceInProgress));
+        world.pass(REBALANCE / 6);
+    }
+    assert_eq!(new.try_recv().unwrap().unwrap().leader, "b");
+}
+
+#[test]
+fn a_static_member_comes_back_without_a_rebalance_and_its_former_self_is_fenced() {
+    let mut world = World::stable(Some("i"));
+    let joined = world.join_as("z", Some("i")).try_recv().unwrap().unwrap();
+    assert_eq!((joined.generation, joined.skips_assignment), (1, true));
+    world.fail_over();
+    assert_eq!(world.sync("z", 1).try_recv().unwrap().unwrap().assignment, "a");
+    assert_eq!(world.heartbeat("b", 1), Ok(()));
+    let former = Who { instance: Some("i".into()), ..who("a", 1) };
+    assert_eq!(world.table.heartbeat(&world.name, &former), Err(Code::FencedInstanceId));
+}
+
+#[test]
+fn offsets_outlive_their_coordinator_and_go_a_week_after_the_last_member() {
+    let mut world = World::stable(None);
+    assert_eq!(
+        world.table.commit(&world.name, &who("", -1), vec![offset(0, 1, 0)]),
+        Err(Code::UnknownMemberId)
+    );
+    world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+    world.fail_over();
+    assert_eq!(world.table.delete(&world.name), Err(Code::NonEmptyGroup));
+    world.pass(Duration::from_millis(OFFSETS_KEPT_MS));
+    world.fail_over();
+    assert_eq!(*world.table.groups[&world.name].offsets(), [offset(0, 5, 0)].into());
+    world.pass(SWEEP_EVERY);
+    world.fail_over();
+    assert!(world.table.groups.is_empty());
+}
+
+#[test]
+fn one_namespace_cannot_take_the_memory_of_others() {
+    let mut world = World::new();
+    let many = (0..NAMESPACE_BYTES_MAX as i32 / 200).map(|number| offset(number, 1, 0)).collect();
+    world.table.commit(&world.name, &who("", -1), many).unwrap();
+    let mut commit = |group, number| {
+        world.table.commit(&GroupName::parse(group).unwrap(), &who("", -1), vec![offset(number, 2, 0)])
+    };
+    assert_eq!(
+        [commit("public/default/h", 0), commit("public/default/g", 0), commit("shop/eu/h", 0)],
+        [Err(Code::InvalidCommitOffsetSize), Ok(()), Ok(())]
+    );
+    world.table.delete(&world.name).unwrap();
+    assert_eq!(world.table.commit(&world.name, &who("", -1), vec![offset(0, 2, 0)]), Ok(()));
+}
+
+#[test]
+fn a_partition_has_one_owner_at_a_time() {
+    let mut world = World::new();
+    assert_eq!(world.beat("a", 0, &[]), Ok((1, Some(vec![0, 1]))));
+    assert_eq!(world.beat("b", 0, &[]), Ok((2, Some(vec![]))));
+    assert_eq!(world.beat("a", 1, &[0, 1]), Ok((1, Some(vec![1]))));
+    assert_eq!(
+        [world.beat("a", 1, &[0, 1]), world.beat("b", 2, &[])],
+        [Ok((1, None)), Ok((2, None))],
+        "it has not let go"
+    );
+    assert_eq!(world.beat("a", 1, &[1]), Ok((2, None)));
+    assert_eq!(world.beat("b", 2, &[]), Ok((2, Some(vec![0]))));
+    assert_eq!(world.beat("a", 1, &[0, 1]), Err(Code::FencedMemberEpoch));
+    assert_eq!(world.join_as("c", None).try_recv().unwrap(), Err(Code::InconsistentGroupProtocol));
+}
+
+#[test]
+fn a_member_that_does_not_let_go_in_time_loses_everything() {
+    let mut world = World::new();
+    for (id, epoch) in [("a", 0), ("b", 0), ("a", 1)] {
+        world.beat(id, epoch, &[]).unwrap();
+    }
+    world.pass(REBALANCE);
+    assert_eq!(world.beat("b", 2, &[]), Ok((3, Some(vec![0, 1]))));
+    assert_eq!(world.table.commit(&world.name, &who("a", 1), Vec::new()), Err(Code::UnknownMemberId));
+}

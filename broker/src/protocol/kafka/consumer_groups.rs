@@ -1,0 +1,207 @@
+//! The requests of the consumer protocol (KIP-848). The coordinator is told what a member's names and pattern come to.
+
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
+use magnetar_proto::kafka::messages::consumer_group_describe_response::{
+    self as described, ConsumerGroupDescribeResponseData, DescribedGroup, Member,
+};
+use magnetar_proto::kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
+use magnetar_proto::kafka::messages::consumer_group_heartbeat_response::{
+    Assignment, ConsumerGroupHeartbeatResponseData, TopicPartitions,
+};
+use magnetar_proto::kafka::{Code, id_of, text, uuid};
+use regex::RegexBuilder;
+
+use super::context::{Context, RECENT, Use};
+use super::groups::{NAME_BYTES_MAX, client_id, distinct, millis, who};
+use super::refusal::{Refusal, told};
+use crate::groups::{Assignor, Beat, MemberDescription, Partitions, Subscribed, Subscription};
+
+/// Of a pattern, and of what it is compiled to.
+const PATTERN_BYTES_MAX: usize = 1_024;
+const COMPILED_BYTES_MAX: usize = 1 << 20;
+
+/// The numbers of each topic.
+fn by_topic(partitions: &Partitions) -> Vec<(u128, Vec<i32>)> {
+    let all = Vec::from_iter(partitions.iter().copied());
+    all.chunk_by(|one, next| one.0 == next.0)
+        .map(|topic| (topic[0].0, topic.iter().map(|(_, number)| *number).collect()))
+        .collect()
+}
+
+impl Context {
+    pub(super) async fn consumer_heartbeat(
+        &self,
+        request: ConsumerGroupHeartbeatRequestData,
+        header: &Header,
+    ) -> ConsumerGroupHeartbeatResponseData {
+        let answer = self
+            .beat(request, header)
+            .await
+            .map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress));
+        let (error_code, error_message) = told(&answer);
+        ConsumerGroupHeartbeatResponseData { error_code, error_message, ..answer.unwrap_or_default() }
+    }
+
+    async fn beat(
+        &self,
+        request: ConsumerGroupHeartbeatRequestData,
+        header: &Header,
+    ) -> Result<ConsumerGroupHeartbeatResponseData, Refusal> {
+        let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+        if request
+            .instance_id
+            .iter()
+            .chain([&request.member_id])
+            .any(|name| name.as_bytes().len() > NAME_BYTES_MAX)
+        {
+            return Err(Refusal::new(
+                Code::InvalidRequest,
+                "the id of a member or an instance has 255 bytes at most",
+            ));
+        }
+        let mut who = who(&request.member_id, request.instance_id.as_ref(), request.member_epoch);
+        if who.member.is_empty() {
+            who.member = self.member_id("member");
+        }
+        let unknown = || Refusal::new(Code::UnsupportedAssignor, "the assignors are uniform and range");
+        let assignor = request
+            .server_assignor
+            .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
+            .transpose()?;
+        let known = coordinator.subscription(group.clone(), who.member.clone()).await?;
+        let subscription = Subscription {
+            names: request
+                .subscribed_topic_names
+                .map_or(known.names, |names| names.iter().map(ToString::to_string).collect()),
+            pattern: request.subscribed_topic_regex.map_or(known.pattern, |pattern| pattern.to_string()),
+        };
+        let topics = if who.generation >= 0 { self.subscribed(&subscription).await? } else { Vec::new() };
+        let owned = request.topic_partitions.map(|topics| {
+            topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(|number| (id_of(topic.topic_id), *number)))
+                .collect()
+        });
+        let (member_id, rebalance) = (Some(text(&who.member)), millis(request.rebalance_timeout_ms));
+        let beat = Beat {
+            who,
+            client_id: client_id(header),
+            host: self.host(),
+            rebalance,
+            assignor,
+            subscription,
+            topics,
+            owned,
+        };
+        let answer = coordinator.consumer_heartbeat(group, beat).await?;
+        let assignment = |share: Partitions| {
+            let topics = by_topic(&share).into_iter().map(|(id, partitions)| TopicPartitions {
+                topic_id: uuid(id),
+                partitions,
+                ..Default::default()
+            });
+            Box::new(Assignment { topic_partitions: topics.collect(), ..Default::default() })
+        };
+        Ok(ConsumerGroupHeartbeatResponseData {
+            member_id,
+            member_epoch: answer.epoch,
+            heartbeat_interval_ms: answer.interval.as_millis() as i32,
+            assignment: answer.assignment.map(assignment),
+            ..Default::default()
+        })
+    }
+
+    /// The topics that are there now, ordered by id.
+    async fn subscribed(&self, subscription: &Subscription) -> Result<Vec<Subscribed>, Refusal> {
+        let mut topics = Vec::new();
+        for name in &subscription.names {
+            match self.described(name, Use::Consume, RECENT).await {
+                Ok(topic) => topics.push(Subscribed {
+                    id: topic.id,
+                    name: name.clone(),
+                    partitions: topic.partitions(),
+                }),
+                Err(Refusal {
+                    code: Code::UnknownTopicOrPartition | Code::InvalidTopicException, ..
+                }) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        if !subscription.pattern.is_empty() {
+            let invalid = |reason: String| Refusal::new(Code::InvalidRegularExpression, reason);
+            if subscription.pattern.len() > PATTERN_BYTES_MAX {
+                return Err(invalid(format!("a pattern has {PATTERN_BYTES_MAX} bytes at most")));
+            }
+            let pattern = RegexBuilder::new(&format!("^(?:{})$", subscription.pattern))
+                .size_limit(COMPILED_BYTES_MAX)
+                .build();
+            let pattern = pattern.map_err(|error| invalid(error.to_string()))?;
+            let all = self.all_topics().await?.into_iter().map(|topic| Subscribed {
+                id: topic.id,
+                name: self.spelled(&topic.name),
+                partitions: topic.partitions(),
+            });
+            topics.extend(all.filter(|topic| pattern.is_match(&topic.name)));
+        }
+        topics.sort_by_key(|topic| topic.id);
+        topics.dedup_by_key(|topic| topic.id);
+        Ok(topics)
+    }
+
+    pub(super) async fn describe_consumers(
+        &self,
+        request: ConsumerGroupDescribeRequestData,
+        _: &Header,
+    ) -> ConsumerGroupDescribeResponseData {
+        let mut groups = Vec::new();
+        for group_id in distinct(request.group_ids) {
+            let found = self.description(group_id.as_str(), false).await;
+            let (error_code, error_message) = told(&found);
+            let known = found.map(|group| DescribedGroup {
+                group_state: text(group.state),
+                group_epoch: group.epoch,
+                assignment_epoch: group.epoch,
+                assignor_name: text(group.protocol),
+                members: group.members.into_iter().map(member).collect(),
+                ..Default::default()
+            });
+            groups.push(DescribedGroup { group_id, error_code, error_message, ..known.unwrap_or_default() });
+        }
+        ConsumerGroupDescribeResponseData { groups, ..Default::default() }
+    }
+}
+
+fn member(member: MemberDescription) -> Member {
+    const OF_CONSUMER_PROTOCOL: i8 = 1;
+    let share = |share: &Partitions| {
+        let topic = |(id, partitions)| {
+            let topic_name = text(&member.topics.iter().find(|topic| topic.id == id)?.name);
+            Some(described::TopicPartitions {
+                topic_id: uuid(id),
+                topic_name,
+                partitions,
+                ..Default::default()
+            })
+        };
+        described::Assignment {
+            topic_partitions: by_topic(share).into_iter().filter_map(topic).collect(),
+            ..Default::default()
+        }
+    };
+    Member {
+        assignment: share(&member.assigned),
+        target_assignment: share(&member.target),
+        member_id: text(member.id),
+        instance_id: member.instance.map(text),
+        member_epoch: member.epoch,
+        client_id: text(member.client_id),
+        client_host: text(member.host),
+        subscribed_topic_names: member.subscription.names.into_iter().map(text).collect(),
+        subscribed_topic_regex: Some(member.subscription.pattern)
+            .filter(|pattern| !pattern.is_empty())
+            .map(text),
+        member_type: OF_CONSUMER_PROTOCOL,
+        ..Default::default()
+    }
+}

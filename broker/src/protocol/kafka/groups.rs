@@ -1,0 +1,349 @@
+//! The requests of the classic group protocol, and those that list, describe and delete groups.
+
+use std::collections::HashSet;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::delete_groups_request::DeleteGroupsRequestData;
+use magnetar_proto::kafka::messages::delete_groups_response::{
+    DeletableGroupResult, DeleteGroupsResponseData,
+};
+use magnetar_proto::kafka::messages::describe_groups_request::DescribeGroupsRequestData;
+use magnetar_proto::kafka::messages::describe_groups_response::{
+    DescribeGroupsResponseData, DescribedGroup, DescribedGroupMember,
+};
+use magnetar_proto::kafka::messages::heartbeat_request::HeartbeatRequestData;
+use magnetar_proto::kafka::messages::heartbeat_response::HeartbeatResponseData;
+use magnetar_proto::kafka::messages::join_group_request::JoinGroupRequestData;
+use magnetar_proto::kafka::messages::join_group_response::{JoinGroupResponseData, JoinGroupResponseMember};
+use magnetar_proto::kafka::messages::leave_group_request::{LeaveGroupRequestData, MemberIdentity};
+use magnetar_proto::kafka::messages::leave_group_response::{LeaveGroupResponseData, MemberResponse};
+use magnetar_proto::kafka::messages::list_groups_request::ListGroupsRequestData;
+use magnetar_proto::kafka::messages::list_groups_response::{ListGroupsResponseData, ListedGroup};
+use magnetar_proto::kafka::messages::sync_group_request::SyncGroupRequestData;
+use magnetar_proto::kafka::messages::sync_group_response::SyncGroupResponseData;
+use magnetar_proto::kafka::{Code, Text, text};
+
+use super::context::Context;
+use super::refusal::{Refusal, told};
+use crate::groups::{Description, GroupName, Join, Joined, MemberDescription, SyncRequest, Who};
+
+/// Kafka's own limits.
+const SESSION_MS: RangeInclusive<i32> = 6_000..=1_800_000;
+
+/// Of what a member calls itself and its protocols: they are stored.
+pub(super) const NAME_BYTES_MAX: usize = 255;
+const PROTOCOLS_MAX: usize = 32;
+
+pub(super) fn who(member: &Text, instance: Option<&Text>, generation: i32) -> Who {
+    Who { member: member.to_string(), instance: instance.map(ToString::to_string), generation }
+}
+
+pub(super) fn millis(ms: i32) -> Option<Duration> {
+    u64::try_from(ms).ok().map(Duration::from_millis)
+}
+
+/// The beginning of a client's name.
+pub(super) fn client_id(header: &Header) -> String {
+    let name = header.client_id.as_str();
+    name[..name.floor_char_boundary(NAME_BYTES_MAX)].into()
+}
+
+/// Each once: a short name may ask for a large answer.
+pub(super) fn distinct(mut names: Vec<Text>) -> Vec<Text> {
+    let mut seen = HashSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    names
+}
+
+impl Context {
+    /// As Kafka shows it.
+    pub(super) fn host(&self) -> String {
+        format!("/{}", self.link.peer.rsplit_once(':').map_or("", |(host, _)| host))
+    }
+
+    /// Clients know an id of their own by its beginning.
+    pub(super) fn member_id(&self, beginning: &str) -> String {
+        format!("{beginning}-{}", self.service.random.alphanumeric(22))
+    }
+
+    pub(super) async fn join_group(
+        &self,
+        request: JoinGroupRequestData,
+        header: &Header,
+    ) -> JoinGroupResponseData {
+        let fresh_id = self.member_id(
+            &request.group_instance_id.as_ref().map_or_else(|| client_id(header), ToString::to_string),
+        );
+        let joined = match self.join(&request, header, fresh_id.clone()).await {
+            Ok(joined) => joined,
+            Err(refusal) => {
+                let member_id =
+                    if refusal.code == Code::MemberIdRequired { text(fresh_id) } else { request.member_id };
+                let protocol_name = (header.version < 7).then(Text::default);
+                return JoinGroupResponseData {
+                    error_code: refusal.code.code(),
+                    member_id,
+                    protocol_name,
+                    ..Default::default()
+                };
+            }
+        };
+        let member = |(id, instance, metadata): (String, Option<String>, Bytes)| JoinGroupResponseMember {
+            member_id: text(id),
+            group_instance_id: instance.map(text),
+            metadata,
+            ..Default::default()
+        };
+        JoinGroupResponseData {
+            generation_id: joined.generation,
+            protocol_type: Some(request.protocol_type),
+            protocol_name: Some(text(joined.protocol)),
+            leader: text(joined.leader),
+            skip_assignment: joined.skips_assignment,
+            member_id: text(joined.member_id),
+            members: joined.members.into_iter().map(member).collect(),
+            ..Default::default()
+        }
+    }
+
+    async fn join(
+        &self,
+        request: &JoinGroupRequestData,
+        header: &Header,
+        fresh_id: String,
+    ) -> Result<Joined, Refusal> {
+        let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+        let session =
+            millis(request.session_timeout_ms).filter(|_| SESSION_MS.contains(&request.session_timeout_ms));
+        let session = session.ok_or(Code::InvalidSessionTimeout)?;
+        let mut names = request
+            .protocols
+            .iter()
+            .map(|protocol| &protocol.name)
+            .chain(&request.group_instance_id)
+            .chain([&request.protocol_type]);
+        if request.protocols.len() > PROTOCOLS_MAX || names.any(|name| name.as_bytes().len() > NAME_BYTES_MAX)
+        {
+            return Err(Code::InvalidRequest.into());
+        }
+        let join = Join {
+            who: who(&request.member_id, request.group_instance_id.as_ref(), -1),
+            fresh_id,
+            takes_id_first: header.version >= 4,
+            can_skip_assignment: header.version >= 9,
+            client_id: client_id(header),
+            host: self.host(),
+            session,
+            rebalance: millis(request.rebalance_timeout_ms).unwrap_or(session),
+            protocol_type: request.protocol_type.to_string(),
+            // Copied: a part of a read buffer keeps all of it.
+            protocols: request
+                .protocols
+                .iter()
+                .map(|protocol| (protocol.name.to_string(), Bytes::copy_from_slice(&protocol.metadata)))
+                .collect(),
+        };
+        Ok(coordinator.join(group, join).await?)
+    }
+
+    pub(super) async fn sync_group(
+        &self,
+        request: SyncGroupRequestData,
+        _: &Header,
+    ) -> SyncGroupResponseData {
+        let sync = SyncRequest {
+            who: who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id),
+            protocol_type: request.protocol_type.map(|name| name.to_string()),
+            protocol: request.protocol_name.map(|name| name.to_string()),
+            assignments: request
+                .assignments
+                .iter()
+                .map(|one| (one.member_id.to_string(), Bytes::copy_from_slice(&one.assignment)))
+                .collect(),
+        };
+        let synced = async {
+            let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+            Ok::<_, Refusal>(coordinator.sync(group, sync).await?)
+        };
+        match synced.await {
+            Ok(synced) => SyncGroupResponseData {
+                protocol_type: Some(text(synced.protocol_type)),
+                protocol_name: Some(text(synced.protocol)),
+                assignment: synced.assignment,
+                ..Default::default()
+            },
+            // Clients do not expect that code here.
+            Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => {
+                SyncGroupResponseData { error_code: Code::RebalanceInProgress.code(), ..Default::default() }
+            }
+            Err(refusal) => SyncGroupResponseData { error_code: refusal.code.code(), ..Default::default() },
+        }
+    }
+
+    pub(super) async fn heartbeat(&self, request: HeartbeatRequestData, _: &Header) -> HeartbeatResponseData {
+        let heard = match self.coordinator(request.group_id.as_str()).await {
+            Ok((coordinator, group)) => coordinator
+                .heartbeat(
+                    group,
+                    who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id),
+                )
+                .await
+                .map_err(Refusal::from),
+            // Its session begins anew once the group is read.
+            Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => Ok(()),
+            Err(refusal) => Err(refusal),
+        };
+        HeartbeatResponseData { error_code: told(&heard).0, ..Default::default() }
+    }
+
+    pub(super) async fn leave_group(
+        &self,
+        request: LeaveGroupRequestData,
+        header: &Header,
+    ) -> LeaveGroupResponseData {
+        let is_list = header.version >= 3;
+        let members = if is_list {
+            request.members
+        } else {
+            vec![MemberIdentity { member_id: request.member_id, ..Default::default() }]
+        };
+        let left = async {
+            let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+            let named = members
+                .iter()
+                .map(|member| who(&member.member_id, member.group_instance_id.as_ref(), -1))
+                .collect();
+            Ok::<_, Refusal>(coordinator.leave(group, named).await?)
+        };
+        let code = |outcome: Result<(), Code>| outcome.err().unwrap_or(Code::None).code();
+        match left.await {
+            Ok(outcomes) if is_list => {
+                let member = |(member, outcome): (MemberIdentity, _)| MemberResponse {
+                    member_id: member.member_id,
+                    group_instance_id: member.group_instance_id,
+                    error_code: code(outcome),
+                    ..Default::default()
+                };
+                LeaveGroupResponseData {
+                    members: members.into_iter().zip(outcomes).map(member).collect(),
+                    ..Default::default()
+                }
+            }
+            Ok(outcomes) => LeaveGroupResponseData { error_code: code(outcomes[0]), ..Default::default() },
+            Err(refusal) => LeaveGroupResponseData { error_code: refusal.code.code(), ..Default::default() },
+        }
+    }
+
+    /// Of a group that speaks the classic protocol, or of one that does not.
+    pub(super) async fn description(&self, name: &str, is_classic: bool) -> Result<Description, Refusal> {
+        let (coordinator, group) = self.coordinator(name).await?;
+        match coordinator.describe(group).await? {
+            description if description.is_classic == is_classic => Ok(description),
+            _ => Err(Refusal::new(Code::GroupIdNotFound, format!("group {name} speaks the other protocol"))),
+        }
+    }
+
+    pub(super) async fn describe_groups(
+        &self,
+        request: DescribeGroupsRequestData,
+        header: &Header,
+    ) -> DescribeGroupsResponseData {
+        let member = |member: MemberDescription| DescribedGroupMember {
+            member_id: text(member.id),
+            group_instance_id: member.instance.map(text),
+            client_id: text(member.client_id),
+            client_host: text(member.host),
+            member_metadata: member.metadata,
+            member_assignment: member.assignment,
+            ..Default::default()
+        };
+        let mut groups = Vec::new();
+        for group_id in distinct(request.groups) {
+            let found = self.description(group_id.as_str(), true).await;
+            let ((error_code, message), dead) =
+                (told(&found), DescribedGroup { group_id, group_state: text("Dead"), ..Default::default() });
+            groups.push(match found {
+                Ok(group) => DescribedGroup {
+                    group_state: text(group.state),
+                    protocol_type: text(group.protocol_type),
+                    protocol_data: text(group.protocol),
+                    members: group.members.into_iter().map(member).collect(),
+                    ..dead
+                },
+                Err(_) if header.version >= 6 => {
+                    DescribedGroup { error_code, error_message: message, ..dead }
+                }
+                Err(Refusal { code: Code::GroupIdNotFound, .. }) => dead,
+                Err(_) => DescribedGroup { error_code, ..dead },
+            });
+        }
+        DescribeGroupsResponseData { groups, ..Default::default() }
+    }
+
+    /// Those of the connection's namespace that this broker coordinates: clients ask every broker.
+    pub(super) async fn list_groups(
+        &self,
+        request: ListGroupsRequestData,
+        _: &Header,
+    ) -> ListGroupsResponseData {
+        let mut groups = match self.own_groups().await {
+            Ok(groups) => groups,
+            Err(code) => return ListGroupsResponseData { error_code: code.code(), ..Default::default() },
+        };
+        let passes = |filter: &[Text], word: &Text| {
+            filter.is_empty()
+                || filter.iter().any(|wanted| wanted.as_str().eq_ignore_ascii_case(word.as_str()))
+        };
+        groups.retain(|group| {
+            passes(&request.states_filter, &group.group_state)
+                && passes(&request.types_filter, &group.group_type)
+        });
+        ListGroupsResponseData { groups, ..Default::default() }
+    }
+
+    async fn own_groups(&self) -> Result<Vec<ListedGroup>, Code> {
+        let listed = |name: &GroupName, group: Description, _: &_| ListedGroup {
+            group_id: text(&name.local),
+            protocol_type: text(group.protocol_type),
+            group_state: text(group.state),
+            group_type: text(if group.is_classic { "classic" } else { "consumer" }),
+            ..Default::default()
+        };
+        let mut groups = Vec::new();
+        for coordinator in self.service.all_coordinators().await?.0 {
+            let namespace = self.namespace.clone();
+            for group in coordinator
+                .each(move |name| name.namespace == namespace, listed)
+                .await
+                .map_err(|_| Code::CoordinatorNotAvailable)?
+            {
+                match self.group(group.group_id.as_str()).await {
+                    Ok(_) => groups.push(group),
+                    Err(Refusal { code: Code::GroupAuthorizationFailed, .. }) => {}
+                    Err(refusal) => return Err(refusal.code),
+                }
+            }
+        }
+        Ok(groups)
+    }
+
+    pub(super) async fn delete_groups(
+        &self,
+        request: DeleteGroupsRequestData,
+        _: &Header,
+    ) -> DeleteGroupsResponseData {
+        let mut results = Vec::new();
+        for group_id in request.groups_names {
+            let delete = async {
+                let (coordinator, group) = self.coordinator(group_id.as_str()).await?;
+                Ok(coordinator.delete(group).await?)
+            };
+            let error_code = told(&self.audited("DeleteGroups", group_id.as_str(), delete).await).0;
+            results.push(DeletableGroupResult { group_id, error_code, ..Default::default() });
+        }
+        DeleteGroupsResponseData { results, ..Default::default() }
+    }
+}

@@ -1,0 +1,89 @@
+//! What a client says of itself by SASL: the broker's own credentials, and the namespace that it works in. No IO.
+
+use magnetar_common::identity::Credentials;
+use magnetar_common::topic_name::NamespaceName;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mechanism {
+    Plain,
+    OauthBearer,
+}
+
+/// SCRAM needs secrets that no file of password hashes has.
+pub(super) const MECHANISMS: [(&str, Mechanism); 2] =
+    [("PLAIN", Mechanism::Plain), ("OAUTHBEARER", Mechanism::OauthBearer)];
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub(super) credentials: Credentials,
+    pub(super) namespace: Option<NamespaceName>,
+}
+
+impl Mechanism {
+    pub(super) fn read(self, message: &[u8]) -> Result<Claim, String> {
+        let message = std::str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
+        let (credentials, namespace) = match self {
+            Mechanism::Plain => plain(message).ok_or("PLAIN takes a user and a password")?,
+            Mechanism::OauthBearer => {
+                let field = |name| message.split('\x01').find_map(|pair: &str| pair.strip_prefix(name));
+                let token = field("auth=")
+                    .and_then(|value| value.split_once(' '))
+                    .ok_or("OAUTHBEARER takes a token")?
+                    .1;
+                (Credentials::Token(token.trim().into()), field("namespace="))
+            }
+        };
+        // Not repeated: a password may stand in the wrong place.
+        let namespace = namespace
+            .map(|name| name.parse().map_err(|_| "a namespace is written tenant/namespace"))
+            .transpose()?;
+        Ok(Claim { credentials, namespace })
+    }
+}
+
+/// A user with a slash is a namespace; then the password is all of the proof.
+fn plain(message: &str) -> Option<(Credentials, Option<&str>)> {
+    let (user, password) = message.split_once('\0')?.1.split_once('\0')?;
+    let namespace = Some(user).filter(|user| user.contains('/'));
+    let credentials = match (password.strip_prefix("token:"), namespace) {
+        (Some(token), _) => Credentials::Token(token.trim().into()),
+        (None, None) => Credentials::Basic(format!("{user}:{password}").into()),
+        (None, Some(_)) if password == "certificate" => Credentials::Certificate,
+        (None, Some(_)) => Credentials::Basic(password.into()),
+    };
+    Some((credentials, namespace))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_method_of_the_broker_can_be_given_with_and_without_a_namespace() {
+        let (token, login) = (Credentials::Token("t".into()), Credentials::Basic("ada:p:w".into()));
+        let cases = [
+            (Mechanism::Plain, "\0ada\0p:w", &login, None),
+            (Mechanism::Plain, "\0shop/eu\0ada:p:w", &login, Some("shop/eu")),
+            (Mechanism::Plain, "x\0any\0token:t", &token, None),
+            (Mechanism::Plain, "\0shop/eu\0certificate", &Credentials::Certificate, Some("shop/eu")),
+            (
+                Mechanism::OauthBearer,
+                "n,,\x01auth=Bearer t\x01namespace=shop/eu\x01\x01",
+                &token,
+                Some("shop/eu"),
+            ),
+        ];
+        for (mechanism, message, credentials, namespace) in cases {
+            let expected = Claim {
+                credentials: credentials.clone(),
+                namespace: namespace.map(|name| name.parse().unwrap()),
+            };
+            assert_eq!(mechanism.read(message.as_bytes()), Ok(expected));
+        }
+        assert!(
+            ["", "\0ada", "\0a/b/c\0token:t"]
+                .iter()
+                .all(|message| Mechanism::Plain.read(message.as_bytes()).is_err())
+        );
+    }
+}

@@ -1,0 +1,167 @@
+//! Kafka's idempotent producers: the last batches of each, so that one that is sent again is not stored again. No IO.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use magnetar_proto::kafka::batch::Header;
+use prost::Message;
+
+/// A producer has no more in flight.
+const BATCHES_KEPT: usize = 5;
+
+/// Of a topic. Beyond it those go that were silent for longest; a snapshot of them all stays below 1 MiB.
+const PRODUCERS_MAX: usize = 4_096;
+const PRODUCER_BYTES_MAX: usize = 160;
+
+const FORGOTTEN_AFTER_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Why a batch of an idempotent producer is not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SequenceError {
+    #[error("sequence {found} does not follow the producer's last batch; {expected} does")]
+    OutOfOrder { expected: i32, found: i32 },
+    #[error("the producer has a later epoch by now")]
+    StaleEpoch,
+}
+
+/// It is its own snapshot.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Producers {
+    #[prost(map = "int64, message", tag = "1")]
+    by_id: HashMap<i64, Producer>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Producer {
+    #[prost(int32, tag = "1")]
+    epoch: i32,
+    #[prost(uint64, tag = "2")]
+    last_ms: u64,
+    /// Of this epoch, oldest first.
+    #[prost(message, repeated, tag = "3")]
+    batches: Vec<Batch>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Batch {
+    #[prost(int32, tag = "1")]
+    sequence: i32,
+    #[prost(uint32, tag = "2")]
+    count: u32,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+}
+
+impl Producers {
+    /// The first index of the batch that this one repeats, if it does. An unknown producer may begin anywhere: it may have been
+    /// forgotten.
+    pub(super) fn check(&self, header: &Header) -> Result<Option<u64>, SequenceError> {
+        let Some(sequence) = header.sequence else { return Ok(None) };
+        let Some(known) = self.by_id.get(&sequence.producer_id) else { return Ok(None) };
+        let batches = match i32::from(sequence.epoch).cmp(&known.epoch) {
+            std::cmp::Ordering::Less => return Err(SequenceError::StaleEpoch),
+            std::cmp::Ordering::Equal => &known.batches[..],
+            std::cmp::Ordering::Greater => &[],
+        };
+        let repeated =
+            batches.iter().find(|batch| (batch.sequence, batch.count) == (sequence.first, header.count));
+        let expected =
+            batches.last().map_or(0, |last| last.sequence.wrapping_add_unsigned(last.count) & i32::MAX);
+        match repeated {
+            None if sequence.first != expected => {
+                Err(SequenceError::OutOfOrder { expected, found: sequence.first })
+            }
+            repeated => Ok(repeated.map(|batch| batch.index)),
+        }
+    }
+
+    /// The batch was appended at this index.
+    pub(super) fn note(&mut self, header: &Header, index: u64, now_ms: u64) {
+        let Some(sequence) = header.sequence else { return };
+        if self.by_id.len() >= PRODUCERS_MAX && !self.by_id.contains_key(&sequence.producer_id) {
+            self.make_room();
+        }
+        let known = self.by_id.entry(sequence.producer_id).or_default();
+        let kept = if known.epoch == i32::from(sequence.epoch) { BATCHES_KEPT - 1 } else { 0 };
+        known.batches.drain(..known.batches.len().saturating_sub(kept));
+        known.batches.push(Batch { sequence: sequence.first, count: header.count, index });
+        (known.epoch, known.last_ms) = (sequence.epoch.into(), now_ms);
+    }
+
+    /// An eighth goes, so that this is rare.
+    fn make_room(&mut self) {
+        let last_index = |producer: &Producer| producer.batches.last().map(|batch| batch.index);
+        let mut indexes = Vec::from_iter(self.by_id.values().map(last_index));
+        let (_, &mut oldest_kept, _) = indexes.select_nth_unstable(PRODUCERS_MAX / 8);
+        self.by_id.retain(|_, producer| last_index(producer) >= oldest_kept);
+    }
+
+    /// Forgets those that were silent for a day, and encodes the others.
+    pub(super) fn snapshot(&mut self, now_ms: u64) -> Bytes {
+        self.by_id.retain(|_, producer| now_ms.saturating_sub(producer.last_ms) < FORGOTTEN_AFTER_MS);
+        self.encode_to_vec().into()
+    }
+
+    /// Of a snapshot.
+    pub(super) fn bytes_max(&self) -> usize {
+        self.by_id.len() * PRODUCER_BYTES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use magnetar_proto::kafka::batch::{Codec, Sequence};
+
+    use super::*;
+
+    fn batch(producer_id: i64, epoch: i16, first: i32) -> Header {
+        let sequence = Some(Sequence { producer_id, epoch, first });
+        Header {
+            codec: Codec::None,
+            is_append_time: false,
+            base_timestamp: 0,
+            max_timestamp: 0,
+            sequence,
+            count: 2,
+        }
+    }
+
+    #[test]
+    fn a_batch_follows_its_producers_last_one_or_repeats_one_of_five() {
+        let mut producers = Producers::default();
+        (0..6).for_each(|number| producers.note(&batch(1, 3, number * 2), 100 + number as u64, 0));
+        producers.note(&batch(2, 0, i32::MAX), 7, 0);
+        let producers = Producers::decode(producers.snapshot(0)).unwrap();
+        let gap = |expected, found| Err(SequenceError::OutOfOrder { expected, found });
+        let cases = [
+            (batch(1, 3, 12), Ok(None)),
+            (batch(1, 3, 10), Ok(Some(105))),
+            (batch(1, 3, 2), Ok(Some(101))),
+            (batch(1, 3, 0), gap(12, 0)),
+            (batch(1, 3, 14), gap(12, 14)),
+            (batch(1, 4, 0), Ok(None)),
+            (batch(1, 4, 10), gap(0, 10)),
+            (batch(1, 2, 12), Err(SequenceError::StaleEpoch)),
+            (batch(2, 0, 1), Ok(None)),
+            (batch(9, 0, 77), Ok(None)),
+        ];
+        for (header, expected) in cases {
+            assert_eq!(producers.check(&header), expected, "{:?}", header.sequence);
+        }
+    }
+
+    #[test]
+    fn the_silent_ones_are_forgotten_first() {
+        let (mut producers, last) = (Producers::default(), 3 * PRODUCERS_MAX as i64);
+        for id in 0..=last {
+            (0..5).for_each(|number| {
+                producers.note(&batch(i64::MAX - id, 0, i32::MAX - number), (1 << 62) + id as u64, 1 << 41)
+            });
+        }
+        assert!(
+            producers.by_id.len() <= PRODUCERS_MAX && producers.by_id.contains_key(&(i64::MAX - last + 1))
+        );
+        assert!(producers.snapshot(1 << 41).len() <= producers.bytes_max());
+        assert!(producers.snapshot((1 << 41) + FORGOTTEN_AFTER_MS).is_empty());
+    }
+}

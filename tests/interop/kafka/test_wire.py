@@ -1,0 +1,110 @@
+"""What no client sends on demand: repeated batches, gaps, and bytes that are no request."""
+
+import random
+import socket
+import struct
+
+from kafka.record.default_records import DefaultRecordBatchBuilder
+from site_of_kafka import SOON, Case, Site, values, wait_for
+
+OUT_OF_ORDER, STALE_EPOCH, CORRUPT, INVALID_RECORD, NOT_LEADER = 45, 47, 2, 87, 6
+
+
+def batch(value, sequence=-1, epoch=0, producer=7):
+    producer, epoch = (producer, epoch) if sequence >= 0 else (-1, -1)
+    builder = DefaultRecordBatchBuilder(2, 0, False, producer, epoch, sequence, 1 << 20)
+    builder.append(0, 1, None, value.encode(), [])
+    return bytes(builder.build())
+
+
+def frame(key, version, body):
+    return struct.pack(">ihhih", 10 + len(body), key, version, 1, -1) + body
+
+
+def produce(topic, records):
+    return frame(0, 3, struct.pack(f">hhiih{len(topic)}siii", -1, -1, 30_000, 1, len(topic), topic.encode(), 1, 0, len(records)) + records)
+
+
+class Peer:
+    def __init__(self, on):
+        host, port = on.bootstrap.split(":")
+        self.socket = on.enter_context(socket.create_connection((host, int(port)), SOON))
+        self.answers = on.enter_context(self.socket.makefile("rb"))
+
+    def answer(self):
+        """None when the broker has closed the connection."""
+        try:
+            length = self.answers.read(4)
+        except ConnectionResetError:
+            return None
+        return self.answers.read(int.from_bytes(length)) if length else None
+
+    def ask(self, request):
+        self.socket.sendall(request)
+        return self.answer()
+
+    def produce(self, topic, *batches):
+        """All are in flight together. Gives the offset of each, or its error as a negative number."""
+        self.socket.sendall(b"".join(produce(topic, one) for one in batches))
+        answers = [struct.unpack(">hq", self.answer()[-22:-12]) for _ in batches]
+        return [-error or offset for error, offset in answers]
+
+
+class Wire(Case):
+    def test_a_repeated_batch_is_stored_once_also_after_a_crash(self):
+        on = self.enterContext(Site()).broker()
+        on.create("t")
+        self.assertEqual(Peer(on).produce("t", batch("a", 0), batch("b", 1), batch("a", 0), batch("gap", 3)), [0, 1, 0, -OUT_OF_ORDER])
+        # So many that the producer is known from a snapshot alone.
+        on.produce("t", ["other"] * 2_500, batch_num_messages=1)
+        on.send("t", ["other"])
+        for _ in range(2):
+            on.kill_and_start()
+            self.assertEqual(Peer(on).produce("t", batch("b", 1), batch("c", 2)), [1, 2_503])
+        self.assertEqual(Peer(on).produce("t", batch("d", 0, epoch=1), batch("old", 3)), [2_504, -STALE_EPOCH])
+        self.assertEqual([text for text in values(on.read("t")) if text != "other"], list("abcd"))
+
+    def test_no_batch_overtakes_a_producers_first_one(self):
+        self.on.create("first")
+        damaged = batch("a", 0)[:-1] + b"\x01"
+        answers = Peer(self.on).produce("first", damaged, batch("b", 1), batch("a", 0), batch("b", 1))
+        self.assertEqual(answers, [-CORRUPT, -NOT_LEADER, 0, 1])
+
+    def test_a_bad_batch_is_refused_and_the_next_one_taken(self):
+        self.on.create("bad")
+        good = batch("good")
+        answers = Peer(self.on).produce("bad", good[:-1] + b"\x01", good[:-1], good * 2, b"", good)
+        self.assertEqual(answers, [-CORRUPT, -INVALID_RECORD, -INVALID_RECORD, -INVALID_RECORD, 0])
+
+    def test_later_versions_are_told_what_there_is(self):
+        self.assertEqual(struct.unpack(">h", Peer(self.on).ask(frame(18, 99, b"\0"))[4:6]), (35,))
+
+    def test_what_is_no_request_ends_its_connection_alone(self):
+        huge = struct.pack(">i", 2**31 - 1)
+        for request in (huge + bytes(9), b"\xff" * 9, bytes(9), frame(999, 0, b""), frame(0, 2, b""), frame(3, 1, huge), frame(3, 1, struct.pack(">i", 20_000) + bytes(40_000))):
+            self.assertIsNone(Peer(self.on).ask(request), request[:20])
+        self.assertEqual(self.on.produce("alive", "a"), [0])
+
+    def test_a_browser_is_told_whose_port_it_is(self):
+        peer = Peer(self.on)
+        peer.socket.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        self.assertIn(b"this port is for Kafka's clients", peer.answers.read())
+
+    def test_a_client_on_pulsars_port_is_named_in_the_log(self):
+        with socket.create_connection(self.on.service.removeprefix("pulsar://").split(":"), SOON) as wrong:
+            wrong.sendall(frame(18, 0, b""))
+            wait_for(lambda: "Kafka's clients use the port that --kafka-port names" in (self.on.folder / "log").read_text())
+
+    def test_every_version_of_every_request_takes_any_bytes(self):
+        listed, chance = Peer(self.on).ask(frame(18, 0, b""))[10:], random.Random(22)
+        for key, first, last in struct.iter_unpack(">hhh", listed):
+            for version in range(first, last + 1):
+                for _ in range(10):
+                    with Site() as peers:
+                        peers.bootstrap = self.on.bootstrap
+                        peer = Peer(peers)
+                        peer.socket.sendall(frame(key, version, bytes(chance.choices([0, 1, 2, 97, 255], [24, 6, 3, 1, 1], k=64))))
+                        peer.socket.shutdown(socket.SHUT_WR)
+                        peer.answer()
+        self.assertEqual(self.on.produce("still-alive", "a"), [0])
+        self.assertNotIn("panicked", (self.on.folder / "log").read_text())

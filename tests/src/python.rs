@@ -1,0 +1,33 @@
+//! Runs the Python suites that start their own processes.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::{etcd, process};
+
+/// Runs `test_SUITE.py` of a folder below `tests/`, or says why it is skipped.
+pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result<()> {
+    let python = match needs.and(variable("MAGNETAR_PYTHON")) {
+        Ok(python) => python,
+        Err(reason) => {
+            println!("SKIPPED {folder} {suite}: {reason}");
+            return Ok(());
+        }
+    };
+    let output = Command::new(python)
+        .args(["-B", "-m", "unittest", &format!("test_{suite}")])
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
+        .env("MAGNETAR_BIN", process::binary())
+        .envs(etcd::program().map(|program| ("MAGNETAR_ETCD", program)))
+        .output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    println!("RAN {folder} {suite}");
+    Ok(())
+}
+
+/// One that `tests/run` sets.
+pub fn variable(name: &str) -> Result<String, String> {
+    std::env::var(name).map_err(|_| format!("{name} is not set (run tests/run)"))
+}
