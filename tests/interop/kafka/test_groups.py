@@ -1,7 +1,10 @@
 """Groups of librdkafka's consumers, by both protocols, and what operators see of them."""
 
+import struct
+
 from confluent_kafka import OFFSET_INVALID, TopicPartition
 from site_of_kafka import SOON, Case, Site, refusal, take, values, wait_for
+from wire import Peer, frame
 
 CLASSIC = {"heartbeat_interval_ms": 200, "session_timeout_ms": 20_000}
 KINDS = {
@@ -92,6 +95,27 @@ class Groups(Case):
         on.kafka_admin().delete_topics(["t"])["t"].result(SOON)
         on.create("t")
         self.assertEqual(committed(on.consumer("g"), "t").offset, OFFSET_INVALID)
+
+    def test_a_group_reads_on_whatever_state_its_coordinator_died_in(self):
+        on = self.enterContext(Site()).broker()
+        text = lambda word: struct.pack(">h", len(word)) + word.encode()
+        for state in ("EMPTY", "COMPLETING_REBALANCING", "PREPARING_REBALANCING", "STABLE"):
+            on.produce(state, "ab")
+            commit(consumer := on.consumer(state, **CLASSIC), state, 1)
+            if state.endswith("REBALANCING"):
+                # A leader that never assigns, and never joins again.
+                subscription = struct.pack(">hi", 0, 1) + text(state) + struct.pack(">i", -1)
+                protocols = struct.pack(">i", 1) + text("range") + struct.pack(">i", len(subscription)) + subscription
+                Peer(on).ask(frame(11, 0, text(state) + struct.pack(">i", 600_000) + text("") + text("consumer") + protocols))
+            if state in ("PREPARING_REBALANCING", "STABLE"):
+                consumer.subscribe([state])
+            admin = on.kafka_admin()
+            wait_for(lambda: admin.describe_consumer_groups([state])[state].result(SOON).state.name == state)
+            on.kill_and_start()
+            if state in ("EMPTY", "COMPLETING_REBALANCING"):
+                consumer.subscribe([state])
+            self.assertEqual(values(take(consumer, 1)), ["b"])
+            consumer.commit(asynchronous=False)
 
     def test_operators_see_a_group_and_its_lag_until_it_is_deleted(self):
         on, name = self.on, 'a "group" <b>\\'

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 from site_of_kafka import SOON, Case, receive, wait_for
 
@@ -26,7 +27,7 @@ class Java(Case):
         on.create("lines")
         pulsars = on.client.subscribe("lines", "s")
         for codec in ("snappy", "lz4", "zstd"):
-            line, java = on.java("console-producer", f"--topic lines --compression-codec {codec}")
+            line, java = on.java("kafka.tools.ConsoleProducer" if IS_OLD else "console-producer", f"--topic lines --compression-codec {codec}")
             (on.folder / "input").write_text(f"{codec}\n")
             on.run(f'-c "{java} {line} < input"', program="sh")
         on.send("lines", ["pulsar"])
@@ -38,6 +39,25 @@ class Java(Case):
         self.assertEqual(on.admin("topics kafka-groups lines")[0]["lag"], 4)
         self.assertEqual(on.tool("offsets", "--topic lines --time -3").strip(), "lines:0:3")
         self.assertIn("successful", on.tool("groups", "--delete --group g"))
+
+    def test_a_static_member_is_started_again_without_a_rebalance(self):
+        on = self.on
+        on.create("static", 2)
+        other, revoked = on.consumer("static", heartbeat_interval_ms=200), []
+        other.subscribe(["static"], on_revoke=lambda _, partitions: revoked.append(partitions))
+        wait_for(lambda: other.poll(0.1) or other.assignment())
+        shares = []
+        for _ in range(2):
+            revoked.clear()
+            member = on.spawn(*on.java("verifiable-consumer", "--topic static --group-id static --group-instance-id i"), subprocess.DEVNULL)
+            with ThreadPoolExecutor() as pool:
+                assigned = pool.submit(next, (json.loads(line) for line in member.stdout if "partitions_assigned" in line))
+                try:
+                    wait_for(lambda: other.poll(0.1) or (assigned.done() and other.assignment()))
+                finally:
+                    member.kill()
+            shares.append(assigned.result()["partitions"])
+        self.assertEqual((len(shares[0]), shares[1], revoked), (1, shares[0], []))
 
     def test_a_group_of_three_goes_on_when_one_is_killed(self):
         on = self.on

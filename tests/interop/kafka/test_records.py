@@ -3,6 +3,7 @@
 import base64
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import kafka
 import pulsar
@@ -94,6 +95,16 @@ class Records(Case):
         wait_for(lambda: on.admin("topics stats-internal t-partition-0")["ledgers"] == [])
         on.kill_and_start()
         self.assertEqual((on.produce("t", "f"), on.bounds("t")), ([5], (5, 6)))
+
+    def test_five_batches_in_flight_are_stored_once_and_in_order_while_their_partition_moves(self):
+        self.on.create("moves")
+        texts = [str(number) for number in range(3_000)]
+        with ThreadPoolExecutor() as pool:
+            offsets = pool.submit(self.on.produce, "moves", texts, batch_num_messages=2, retry_backoff_ms=10, retry_backoff_max_ms=20)
+            for passed in range(0, 2_000, 200):
+                wait_for(lambda: self.on.admin("topics stats-internal moves-partition-0")["numberOfEntries"] > passed // 2)
+                self.on.admin("topics unload moves")
+        self.assertEqual((offsets.result(), values(self.on.read("moves"))), (list(range(3_000)), texts))
 
     def test_a_time_is_found_among_times_in_no_order(self):
         times = [[10, 30], [20, 25], [40, 35], [15, 50]]

@@ -117,6 +117,8 @@ impl Context {
             value: Some(text(value)),
             read_only: true,
             config_source: OF_BROKER,
+            // Text.
+            config_type: 2,
             ..Default::default()
         };
         let (front, config) = (&self.front, &self.service.config);
@@ -125,6 +127,7 @@ impl Context {
             BROKER if name.is_empty() => Ok(Vec::new()),
             BROKER => Ok([
                 ("broker.id", front.node.id.to_string()),
+                ("advertised.listeners", self.listener()),
                 ("num.partitions", front.config.partitions.to_string()),
                 ("auto.create.topics.enable", config.auto_create_topics.to_string()),
                 ("default.replication.factor", "1".into()),

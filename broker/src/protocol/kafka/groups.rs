@@ -30,8 +30,8 @@ use super::context::Context;
 use super::refusal::{Refusal, told};
 use crate::groups::{Description, GroupName, Join, Joined, MemberDescription, SyncRequest, Who};
 
-/// Kafka's own limits.
-const SESSION_MS: RangeInclusive<i32> = 6_000..=1_800_000;
+/// Kafka's are from 6 s on, which those who want a quick failover lower.
+const SESSION_MS: RangeInclusive<i32> = 1_000..=1_800_000;
 
 /// Of what a member calls itself and its protocols: they are stored.
 pub(super) const NAME_BYTES_MAX: usize = 255;

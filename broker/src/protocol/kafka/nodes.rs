@@ -78,6 +78,12 @@ pub(super) struct Dialled {
 }
 
 impl Context {
+    /// The one that this connection came by, as Kafka's settings spell it.
+    pub(super) fn listener(&self) -> String {
+        let name = if self.link.is_encrypted { "SSL" } else { "PLAINTEXT" };
+        format!("{name}://{}", self.front.node.address(self.link.is_encrypted).unwrap_or_default())
+    }
+
     /// The brokers that have a listener like this connection's, by their HTTP address.
     pub(super) fn nodes(&self) -> BTreeMap<String, Dialled> {
         let registered =
