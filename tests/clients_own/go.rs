@@ -62,7 +62,7 @@ pub(crate) fn serve(folder: &Path, data: &Path) -> Result<Role> {
 }
 
 /// Also where its installer puts it, which is in nobody's PATH at first.
-fn go() -> Command {
+pub(crate) fn go() -> Command {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     path.push(":/usr/local/go/bin");
     let mut command = Command::new("go");

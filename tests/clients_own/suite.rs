@@ -106,7 +106,7 @@ impl Suite {
             *all = if *all == Outcome::Failed { Outcome::Failed } else { outcome };
         }
         let outcome = match success {
-            true if log.contains("--- SKIP: ") => Outcome::Skipped,
+            true if log.contains("--- SKIP: ") || log.contains("\n1 skipped") => Outcome::Skipped,
             true => Outcome::Passed,
             false => Outcome::Failed,
         };
