@@ -4,8 +4,8 @@
 //! still moves what was published to entry logs is left out, as it would count for longer with seventeen. A round of messages is as
 //! large as the tail cache holds easily, and the next one begins when all consumers have it: nothing is read from bookies.
 //! *Cached*: a round is durable before its consumers let it come, and nothing but its delivery is measured. *Live*: it comes
-//! while it is published, in whatever pieces become durable together; that publishing is the same for one and for seventeen
-//! is all but certain, so that there some tens of nanoseconds are noise. All figures are medians.
+//! while it is published, in whatever pieces become durable together; publishing gets cheaper on busy cores, which
+//! hides a part of the copies, so the two totals are printed as well. All figures are medians.
 
 use anyhow::Result;
 use magnetar_proto::pulsar::Command;
@@ -32,25 +32,30 @@ enum Tail {
 
 pub(super) fn run(server: &Server) -> Result<()> {
     println!(
-        "| one more subscription, ns of CPU a message | bare copy | cached | | live | |\n|---|---|---|---|---|---|"
+        "| one more subscription, ns of CPU a message | bare copy | cached | | live | | live, all that a message costs with 1 and with 17 |\n|---|---|---|---|---|---|---|"
     );
     for size in [128, 1 << 10, 16 << 10, 128 << 10] {
         let round = (ROUND_BYTES / size as u64).min(ROUND_MESSAGES_MAX);
-        let mut found = [const { Vec::new() }; 3];
+        let mut found = [const { Vec::new() }; 5];
         for repetition in 0..REPETITIONS {
             found[0].push(bare::copy(size, ROUNDS, round, MANY - FEW)?);
-            for (tail, found) in [Tail::Cached, Tail::Live].into_iter().zip(&mut found[1..]) {
+            for (tail, at) in [(Tail::Cached, 1), (Tail::Live, 2)] {
                 let few = measure(server, size, round, FEW, tail, repetition)?;
                 let many = measure(server, size, round, MANY, tail, repetition)?;
-                found.push((many - few) / ((MANY - FEW) as u64 * ROUNDS * round) as f64);
+                let messages = (ROUNDS * round) as f64;
+                found[at].push((many - few) / (MANY - FEW) as f64 / messages);
+                if tail == Tail::Live {
+                    found[3].push(few / messages);
+                    found[4].push(many / messages);
+                }
             }
         }
-        let [bare, cached, live] = found.map(|mut all| {
+        let [bare, cached, live, few, many] = found.map(|mut all| {
             all.sort_by(f64::total_cmp);
             all[REPETITIONS / 2] * 1e9
         });
         println!(
-            "| {size} bytes | {bare:.0} | {cached:.0} | {:.2} × | {live:.0} | {:.2} × |",
+            "| {size} bytes | {bare:.0} | {cached:.0} | {:.2} × | {live:.0} | {:.2} × | {few:.0}, {many:.0} |",
             cached / bare,
             live / bare
         );
