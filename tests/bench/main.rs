@@ -4,13 +4,14 @@
 //! Run as `cargo run --release -p magnetar-tests --bin bench`; `-- --seconds N` sets how long each load lasts, `-- bookie`
 //! measures a bookie, `-- peer` one beside Apache BookKeeper's, `-- cluster` many topics over two brokers, `-- fanout` what
 //! consumers cost, `-- ledger` the ledger client, `-- security` TLS, QUIC and noisy neighbours,
-//! `-- pulsar` a standalone beside Apache Pulsar's, `-- topics` one with 100,000 topics,
+//! `-- pulsar` a standalone beside Apache Pulsar's, `-- kafka` beside Apache Kafka, `-- topics` one with 100,000 topics,
 //! `-- sim` runs seeds of the simulation, `-- soak` watches a cluster for an hour. It must never link the servers it
 //! measures: they are processes. (The simulation is not measured, and links what it runs.)
 
 mod bookie;
 mod cluster;
 mod fanout;
+mod kafka;
 mod ledger;
 mod load;
 mod peer;
@@ -43,6 +44,7 @@ fn main() -> Result<()> {
         Some((command, rest)) if command == "bookie" => bookie::run(rest),
         Some((command, rest)) if command == "cluster" => cluster::run(rest),
         Some((command, rest)) if command == "fanout" => fanout::run(rest),
+        Some((command, rest)) if command == "kafka" => kafka::run(rest),
         Some((command, rest)) if command == "ledger" => ledger::run(rest),
         Some((command, rest)) if command == "peer" => peer::run(rest),
         Some((command, rest)) if command == "pulsar" => pulsar::run(rest),

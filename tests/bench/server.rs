@@ -35,6 +35,16 @@ pub(crate) fn packaged(package: &str, binary: &str, instead: &str) -> Result<Pat
     Ok(target.join("dist").join(binary))
 }
 
+/// Killed when dropped.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// A running `magnetar standalone` with three bookies, on free ports.
 pub(crate) struct Server {
     child: Child,

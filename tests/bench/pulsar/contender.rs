@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -13,6 +13,7 @@ use magnetar_tests::{http, usage, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::apache::Apache;
+use crate::server::Running;
 
 const START_MAX: Duration = Duration::from_secs(120);
 
@@ -20,16 +21,6 @@ pub(super) enum Program {
     /// With more flags.
     Magnetar(PathBuf, String),
     Apache(Apache),
-}
-
-/// Killed when dropped.
-pub(super) struct Running(pub(super) Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 pub(super) struct Contender {

@@ -10,10 +10,11 @@ use magnetar_tests::wait;
 use regex::Regex;
 
 use super::apache::Apache;
-use super::contender::{Contender, Running};
+use super::contender::Contender;
 use super::rows::Row;
 use super::turn::{Cost, Turn};
 use crate::load::Side;
+use crate::server::Running;
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
