@@ -143,7 +143,12 @@ pub(crate) fn parse(
     environment: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Command, Refused> {
     let command = without_empty_variables(Cli::command(), &environment);
-    let command = contexts::layered(command, arguments, &environment).map_err(Refused::Settings)?;
+    // Help needs no context.
+    let unless_help = |error| match Cli::command().try_get_matches_from(arguments) {
+        Err(help) if !help.use_stderr() => Refused::Help(help),
+        _ => Refused::Settings(error),
+    };
+    let command = contexts::layered(command, arguments, &environment).map_err(unless_help)?;
     let mut layered = settings::layered(command, arguments, environment).map_err(Refused::Settings)?;
     let command = std::mem::take(&mut layered.command);
     let refuse = |error: clap::Error| {
