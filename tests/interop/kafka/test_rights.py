@@ -74,7 +74,10 @@ class Rights(unittest.TestCase):
         take(consumer, 1)
         self.on.admin("namespaces revoke-permission shop/eu --role reader")
         self.on.produce("orders", ["secret"])
-        self.assertEqual(consumer.poll(SOON).error().name(), "TOPIC_AUTHORIZATION_FAILED")
+        # It may hear first that it has lost its group.
+        while (name := consumer.poll(SOON).error().name()) == "GROUP_AUTHORIZATION_FAILED":
+            pass
+        self.assertEqual(name, "TOPIC_AUTHORIZATION_FAILED")
 
     def test_wrong_credentials_and_none_are_refused(self):
         self.assertIn("authentication failed", self.first_error(sasl_password="token:wrong"))
