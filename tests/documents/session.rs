@@ -19,8 +19,8 @@ use crate::page::{Block, root};
 
 /// Ports as the pages have them. Here they are neighbours, in the order that `deploy/local-cluster` gives them from
 /// MAGNETAR_PORT_BASE on; 0 stands for what no page names.
-const PORTS: [u16; 16] =
-    [2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005];
+const PORTS: [u16; 17] =
+    [2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005, 9092];
 /// For all commands of a block, on a busy machine.
 const SECONDS_MAX: &str = "120";
 /// How the pages call the program for who has a checkout only.
