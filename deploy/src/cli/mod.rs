@@ -79,7 +79,7 @@ impl Command {
     /// The threads that it runs on.
     pub(crate) fn runtime(&self) -> magnetar_common::runtime::Settings {
         match self {
-            Command::Standalone(args) => args.runtime.settings_beside_journal(),
+            Command::Standalone(args) => args.runtime.settings(),
             Command::Broker(args) => args.runtime.settings(),
             Command::Bookie(args) => args.runtime().settings(),
             _ => Default::default(),

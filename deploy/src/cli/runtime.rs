@@ -12,7 +12,7 @@ const COALESCING_MAX: Duration = Duration::from_millis(5);
 #[derive(Debug, clap::Args)]
 #[group(id = "runtime-threads")]
 pub(super) struct Args {
-    /// Threads that serve connections [default: one for each core; a standalone leaves one core to its journal]
+    /// Threads that serve connections [default: one for each core]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024), value_name = "NUMBER")]
     threads: Option<u16>,
     /// When thousands of small requests come each second, they gather for so long and are served together, which saves CPU
@@ -34,16 +34,5 @@ impl Args {
     pub(super) fn settings(&self) -> Settings {
         let threads = self.threads.and_then(|threads| NonZeroUsize::new(threads.into()));
         Settings { threads, coalescing: self.coalescing }
-    }
-
-    /// Workers wake each other for nearly every message, which pays only if they have cores of their own.
-    pub(super) fn settings_beside_journal(&self) -> Settings {
-        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let mut settings = self.settings();
-        // Tokio's own variable wins over the default.
-        if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-            settings.threads = settings.threads.or(NonZeroUsize::new(cores - 1));
-        }
-        settings
     }
 }
