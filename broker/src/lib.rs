@@ -18,6 +18,7 @@ pub mod metrics;
 pub mod namespace;
 pub mod policies;
 pub mod protocol;
+mod scalable;
 pub mod schemas;
 pub mod service;
 pub mod survey;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use regex::Regex;
 
 /// A module imports only what stands behind it here.
-const ORDER: [&str; 20] = [
+const ORDER: [&str; 21] = [
     // Starts and stops the rest.
     "service",
     // Fronts: requests in, answers out.
@@ -23,6 +23,7 @@ const ORDER: [&str; 20] = [
     "config",
     "namespace",
     "balance",
+    "scalable",
     // One topic, and what it is made of.
     "topic",
     "policies",

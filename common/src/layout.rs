@@ -10,6 +10,8 @@ pub const CLUSTERS: &str = "/admin/clusters";
 pub const POLICIES: &str = "/admin/policies";
 /// Parent of partitioned topics' records.
 pub const PARTITIONED_TOPICS: &str = "/admin/partitioned-topics";
+/// Parent of scalable topics' records.
+pub const SCALABLE_TOPICS: &str = "/magnetar/scalable-topics";
 /// Parent of managed ledgers.
 pub const MANAGED_LEDGERS: &str = "/managed-ledgers";
 /// Parent of schema records.
@@ -98,13 +100,31 @@ pub fn partitioned_topics(name: &NamespaceName, domain: &str) -> String {
 
 /// A partitioned topic's record; `topic` is the topic without a partition suffix.
 pub fn partitioned_topic(topic: &TopicName) -> String {
-    let parent = partitioned_topics(topic.namespace(), topic.domain().as_str());
+    let parent = partitioned_topics(topic.namespace(), topic.scheme());
     format!("{parent}/{}", encode(topic.local()))
 }
 
-/// Parent of a namespace's managed ledgers.
+/// Parent of the managed ledgers of a namespace's regular topics.
 pub fn managed_ledgers(name: &NamespaceName) -> String {
-    format!("{MANAGED_LEDGERS}/{name}/persistent")
+    managed_ledgers_of(name, "persistent")
+}
+
+/// The schemes of what has a managed ledger.
+pub const STORED_SCHEMES: [&str; 2] = ["persistent", "segment"];
+
+/// Parent of a namespace's managed ledgers of one of these.
+pub fn managed_ledgers_of(name: &NamespaceName, scheme: &str) -> String {
+    format!("{MANAGED_LEDGERS}/{name}/{scheme}")
+}
+
+/// Parent of a namespace's scalable topics.
+pub fn scalable_topics(name: &NamespaceName) -> String {
+    format!("{SCALABLE_TOPICS}/{name}")
+}
+
+/// The record of the scalable topic that a name is of.
+pub fn scalable_topic(topic: &TopicName) -> String {
+    format!("{}/{}", scalable_topics(topic.namespace()), encode(topic.whole().local()))
 }
 
 /// A managed ledger's record.

@@ -4,6 +4,10 @@
 //! `tenant/namespace/local` a persistent topic. `…-partition-N` is partition N of the topic without that suffix. A local
 //! name may contain '/', so the older form with a cluster between tenant and namespace is not told apart: its cluster is
 //! taken for the namespace. (Rules: Pulsar's `TopicName`, which reads every name of four parts in the older way.)
+//!
+//! `topic://tenant/namespace/local` is a scalable topic, and `segment://tenant/namespace/local/0000-7fff-3` its segment 3 with
+//! that range of key hashes. Both are persistent, and share policies, grants and schemas with the regular name: see
+//! [`TopicName::whole`].
 
 use magnetar_proto::checksum;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -69,6 +73,17 @@ impl FromStr for Domain {
     }
 }
 
+/// What a name stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Form {
+    /// A plain or a partitioned topic, or a partition.
+    Regular,
+    /// A topic that consists of segments. It has no log of its own.
+    Scalable,
+    /// One of them.
+    Segment,
+}
+
 /// A valid `tenant/namespace`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceName {
@@ -81,7 +96,30 @@ pub struct NamespaceName {
 pub struct TopicName {
     full: Arc<str>,
     domain: Domain,
+    form: Form,
     namespace: NamespaceName,
+}
+
+fn scheme(domain: Domain, form: Form) -> &'static str {
+    match form {
+        Form::Regular => domain.as_str(),
+        Form::Scalable => "topic",
+        Form::Segment => "segment",
+    }
+}
+
+fn descriptor(first: u16, last: u16, id: u64) -> String {
+    format!("{first:04x}-{last:04x}-{id}")
+}
+
+/// The local name of a segment's topic, and the segment's id. A segment has one spelling only.
+fn split_segment(local: &str) -> Option<(&str, u64)> {
+    let (topic, text) = local.rsplit_once('/')?;
+    let mut parts = text.splitn(3, '-');
+    let mut hash = || u16::from_str_radix(parts.next()?, 16).ok();
+    let (first, last) = (hash()?, hash()?);
+    let id = parts.next()?.parse().ok()?;
+    (first <= last && text == descriptor(first, last, id)).then_some((topic, id))
 }
 
 fn invalid(name: &str, what: &'static str, reason: &'static str) -> InvalidName {
@@ -161,7 +199,86 @@ impl TopicName {
                 "the part after the namespace must have 1 to 4096 printable characters",
             ));
         }
-        Ok(Self { full: full.into(), domain, namespace })
+        Ok(Self { full: full.into(), domain, form: Form::Regular, namespace })
+    }
+
+    /// The same for any scheme: `persistent`, `non-persistent`, `topic` or `segment`.
+    pub fn of_scheme(scheme: &str, namespace: NamespaceName, local: &str) -> Result<Self, InvalidName> {
+        let wrong = |reason| invalid(&format!("{scheme}://{namespace}/{local}"), "topic name", reason);
+        let (form, topic) = match scheme {
+            "topic" => (Form::Scalable, local),
+            "segment" => {
+                let reason = "a segment's name ends in its range and its id, as in /0000-ffff-0";
+                (Form::Segment, split_segment(local).ok_or_else(|| wrong(reason))?.0)
+            }
+            _ => {
+                let reason = "it must start with persistent://, non-persistent:// or topic://";
+                let domain = scheme.parse().map_err(|_| wrong(reason))?;
+                return Self::new(domain, namespace, local);
+            }
+        };
+        let regular = Self::new(Domain::Persistent, namespace.clone(), topic)?;
+        if regular.partition().is_some() {
+            return Err(wrong("a scalable topic's name does not end in -partition-N"));
+        }
+        Ok(regular.in_form(form, local))
+    }
+
+    /// Parses a name where only a regular topic can be meant.
+    pub fn regular(text: &str) -> Result<Self, InvalidName> {
+        let topic: Self = text.parse()?;
+        match topic.form {
+            Form::Regular => Ok(topic),
+            _ => {
+                Err(invalid(text, "topic name here", "it must start with persistent:// or non-persistent://"))
+            }
+        }
+    }
+
+    fn in_form(&self, form: Form, local: &str) -> Self {
+        let full = format!("{}://{}/{local}", scheme(self.domain, form), self.namespace);
+        Self { full: full.into(), form, ..self.clone() }
+    }
+
+    /// What it stands for.
+    pub fn form(&self) -> Form {
+        self.form
+    }
+
+    /// What stands before `://`.
+    pub fn scheme(&self) -> &'static str {
+        scheme(self.domain, self.form)
+    }
+
+    /// The part of its path in the admin REST that stands before its tenant.
+    pub fn scheme_in_paths(&self) -> &'static str {
+        if self.form == Form::Scalable { "scalable" } else { self.scheme() }
+    }
+
+    /// The regular name under which a topic and all its partitions or segments have their policies, grants and schemas. So a
+    /// topic keeps them when it becomes scalable.
+    pub fn whole(&self) -> Self {
+        let local = self.local();
+        match self.form {
+            Form::Regular => self.without_partition(),
+            Form::Scalable => self.in_form(Form::Regular, local),
+            Form::Segment => self.in_form(Form::Regular, split_segment(local).map_or(local, |parts| parts.0)),
+        }
+    }
+
+    /// The scalable topic that a persistent name is of, or would be of after a migration.
+    pub fn scalable(&self) -> Self {
+        self.in_form(Form::Scalable, self.whole().local())
+    }
+
+    /// That topic's segment with an id and these key hashes, both included.
+    pub fn with_segment(&self, first: u16, last: u16, id: u64) -> Self {
+        self.in_form(Form::Segment, &format!("{}/{}", self.whole().local(), descriptor(first, last, id)))
+    }
+
+    /// The id, when this is a segment.
+    pub fn segment(&self) -> Option<u64> {
+        Some(split_segment(self.local()).filter(|_| self.form == Form::Segment)?.1)
     }
 
     /// The whole name, with scheme and partition suffix.
@@ -181,7 +298,7 @@ impl TopicName {
 
     /// The part after the namespace.
     pub fn local(&self) -> &str {
-        let before = self.domain.as_str().len() + "://".len() + self.namespace.as_str().len() + "/".len();
+        let before = self.scheme().len() + "://".len() + self.namespace.as_str().len() + "/".len();
         &self.full[before..]
     }
 
@@ -210,14 +327,18 @@ impl TopicName {
         Self { full: format!("{}{PARTITION_SUFFIX}{number}", self.full).into(), ..self.clone() }
     }
 
-    /// The managed ledger's name: `tenant/namespace/persistent/<encoded local>`.
+    /// The managed ledger's name: `tenant/namespace/<scheme>/<encoded local>`.
     pub fn managed_ledger_name(&self) -> String {
-        format!("{}/{}/{}", self.namespace, self.domain.as_str(), encode(self.local()))
+        format!("{}/{}/{}", self.namespace, self.scheme(), encode(self.local()))
     }
 
-    /// Where the topic falls among its namespace's bundles: CRC-32 (IEEE) of the whole name.
+    /// Where the topic falls among its namespace's bundles: CRC-32 (IEEE) of the whole name. A scalable topic falls where its
+    /// regular name does, so one broker answers for both.
     pub fn bundle_hash(&self) -> u32 {
-        checksum::crc32(self.full.as_bytes())
+        match self.form {
+            Form::Scalable => self.whole().bundle_hash(),
+            Form::Regular | Form::Segment => checksum::crc32(self.full.as_bytes()),
+        }
     }
 }
 
@@ -226,15 +347,12 @@ impl FromStr for TopicName {
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
         let wrong = |reason| invalid(text, "topic name", reason);
-        let (domain, rest) = match text.split_once("://") {
-            Some((domain, rest)) => (
-                domain.parse().map_err(|_| wrong("it must start with persistent:// or non-persistent://"))?,
-                rest,
-            ),
+        let (scheme, rest) = match text.split_once("://") {
+            Some(parts) => parts,
             None if !text.contains('/') => {
                 return Self::new(Domain::Persistent, NamespaceName::default_namespace(), text);
             }
-            None => (Domain::Persistent, text),
+            None => (Domain::Persistent.as_str(), text),
         };
         let mut parts = rest.splitn(3, '/');
         let (Some(tenant), Some(namespace), Some(local)) = (parts.next(), parts.next(), parts.next()) else {
@@ -242,7 +360,7 @@ impl FromStr for TopicName {
         };
         let namespace = NamespaceName::new(tenant, namespace)
             .map_err(|_| wrong("tenant and namespace consist of letters, digits and - = : . _"))?;
-        Self::new(domain, namespace, local)
+        Self::of_scheme(scheme, namespace, local)
     }
 }
 
@@ -311,6 +429,29 @@ mod tests {
             assert_eq!(parse(text).partition(), None, "{text}");
             assert_eq!(parse(text).without_partition(), parse(text));
         }
+    }
+
+    #[test]
+    fn segments_know_their_topic_and_share_its_regular_name() {
+        let (regular, scalable) = (parse("t/n/a/b"), parse("topic://t/n/a/b"));
+        let segment = scalable.with_segment(0x80, 0xffff, 12);
+        assert_eq!(segment, parse("segment://t/n/a/b/0080-ffff-12"));
+        assert_eq!((segment.segment(), segment.partition(), scalable.segment()), (Some(12), None, None));
+        assert_eq!(segment.managed_ledger_name(), "t/n/segment/a%2Fb%2F0080-ffff-12");
+        for name in [&regular, &regular.with_partition(1), &scalable, &segment] {
+            assert_eq!((name.whole(), name.scalable()), (regular.clone(), scalable.clone()), "{name}");
+        }
+        assert_eq!(scalable.bundle_hash(), regular.bundle_hash());
+        assert_eq!(parse("t/n/a/0000-ffff-0").segment(), None, "a regular topic may be called so");
+    }
+
+    #[test]
+    fn a_segment_has_one_spelling_and_a_scalable_topic_is_no_partition() {
+        let locals = ["a", "/0000-ffff-0", "a/0000-FFFF-0", "a/0-ffff-0", "a/0000-ffff-01", "a/0001-0000-0"];
+        for local in locals.into_iter().chain(["a-partition-1/0000-ffff-0"]) {
+            assert!(format!("segment://t/n/{local}").parse::<TopicName>().is_err(), "{local}");
+        }
+        assert!("topic://t/n/a-partition-1".parse::<TopicName>().is_err());
     }
 
     #[test]

@@ -43,6 +43,7 @@ fn row(kind: Type) -> Row {
         ScalableTopicLookup => of!("--pcnt-s", CommandScalableTopicLookup: topic),
         GetTopicsOfNamespace => of!("----nt-s", CommandGetTopicsOfNamespace: namespace),
         WatchTopicList => of!("----nt-s", CommandWatchTopicList: namespace, topics_pattern),
+        WatchScalableTopics => of!("----nt-s", CommandWatchScalableTopics: namespace),
         Ping => Row::Answered("Pong"),
         CloseProducer | CloseConsumer | WatchTopicListClose | ScalableTopicUnsubscribe => {
             Row::Answered("Success")
@@ -55,8 +56,7 @@ fn row(kind: Type) -> Row {
         | EndTxn
         | EndTxnOnPartition
         | EndTxnOnSubscription
-        | TcClientConnectRequest
-        | WatchScalableTopics => Row::Answered("NotAllowedError"),
+        | TcClientConnectRequest => Row::Answered("NotAllowedError"),
         Ack
         | Flow
         | RedeliverUnacknowledgedMessages

@@ -137,3 +137,26 @@ fn publishing_over_http_keeps_to_the_namespaces_rules_for_schemas() -> Result<()
     assert_eq!((publish(Some(text.to_string()))?, publish(None)?), (200, 409));
     Ok(())
 }
+
+#[test]
+fn a_grant_on_a_scalable_topic_holds_for_its_segments_and_for_no_other_topic() -> Result<()> {
+    let broker = Secured::start()?;
+    for line in [
+        "create acme/shop/a",
+        "create acme/shop/a/b",
+        "grant-permission acme/shop/a --role produce --actions produce",
+    ] {
+        broker.admin("tenant", &format!("scalable-topics {line}"))?;
+    }
+    let own = "segment://acme/shop/a/0000-ffff-0";
+    broker.connect("produce")?.create_producer(1, own)?;
+    assert_refused(broker.connect("produce")?.subscribe(1, own, "s", SubType::Shared), "may not consume");
+    assert_refused(
+        broker.connect("produce")?.create_producer(1, "segment://acme/shop/a/b/0000-ffff-0"),
+        "may not produce",
+    );
+    broker.admin("tenant", "scalable-topics delete acme/shop/a --force")?;
+    broker.admin("tenant", "scalable-topics create acme/shop/a")?;
+    assert_refused(broker.connect("produce")?.create_producer(1, own), "may not produce");
+    Ok(())
+}

@@ -10,6 +10,7 @@ fn filled(route: &str, domain: &str) -> String {
         "{domain}" => domain,
         "{tenant}" => "acme",
         "{namespace}" => "shop",
+        "{topic}" if route.contains("/segment/") => "orders%2F0000-ffff-0",
         "{topic}" => "orders",
         "{bundle}" => "0x00000000_0x40000000",
         "{policy}" => "retention",

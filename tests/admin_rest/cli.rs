@@ -5,11 +5,11 @@ use std::process::{Command, Output};
 use anyhow::{Result, ensure};
 use magnetar_tests::process::{Standalone, binary};
 
-fn admin(url: &str, line: &str) -> Result<Output> {
+pub(super) fn admin(url: &str, line: &str) -> Result<Output> {
     Ok(Command::new(binary()).args(["admin", "--admin-url", url]).args(line.split(' ')).output()?)
 }
 
-fn printed(process: &Standalone, line: &str) -> Result<String> {
+pub(super) fn printed(process: &Standalone, line: &str) -> Result<String> {
     let output = admin(&process.http_url(), line)?;
     ensure!(output.status.success(), "{line}: {output:?}");
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())

@@ -1,6 +1,7 @@
 //! The admin REST of a real standalone, as pulsar-admin and pulsarctl call it.
 
 mod cli;
+mod scalable;
 
 use anyhow::{Result, ensure};
 use magnetar_proto::pulsar::api::command_subscribe::SubType;

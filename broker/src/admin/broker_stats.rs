@@ -120,11 +120,8 @@ async fn topics(service: Service) -> AdminResult<Json<Value>> {
             continue;
         }
         let bundles = targets::bundles(&service, topic.namespace()).await?;
-        let place = [
-            topic.namespace().to_string(),
-            bundles.find(topic.bundle_hash()),
-            topic.domain().as_str().to_owned(),
-        ];
+        let place =
+            [topic.namespace().to_string(), bundles.find(topic.bundle_hash()), topic.scheme().to_owned()];
         let mut at = &mut all;
         for part in &place {
             at = object_at(at, part);

@@ -24,10 +24,13 @@ pub(super) struct Tenant(pub(super) String);
 /// The domain that the route names; persistent where it names none.
 pub(super) struct OfDomain(pub(super) Domain);
 
+/// The scheme of the topics that the route names.
+pub(super) struct Scheme(pub(super) &'static str);
+
 /// `{tenant}/{namespace}` of the path.
 pub(super) struct Namespace(pub(super) NamespaceName);
 
-/// `{tenant}/{namespace}/{topic}` of the path, in the domain of the route. The topic's local
+/// `{tenant}/{namespace}/{topic}` of the path, in the scheme of the route. The topic's local
 /// name is decoded exactly once.
 pub(super) struct Topic(pub(super) TopicName);
 
@@ -119,6 +122,20 @@ impl<S: Send + Sync> FromRequestParts<S> for OfDomain {
     }
 }
 
+impl<S: Send + Sync> FromRequestParts<S> for Scheme {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
+        let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        Ok(Self(match route.split_once("/{tenant}").and_then(|(before, _)| before.rsplit('/').next()) {
+            Some("non-persistent") => "non-persistent",
+            Some("scalable" | "topic") => "topic",
+            Some("segment") => "segment",
+            _ => "persistent",
+        }))
+    }
+}
+
 impl<S: Send + Sync> FromRequestParts<S> for Namespace {
     type Rejection = AdminError;
 
@@ -134,8 +151,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Topic {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> AdminResult<Self> {
         let Namespace(namespace) = Namespace::from_request_parts(parts, state).await?;
         let topic = free_name(parts, "{topic}")?;
-        let OfDomain(domain) = OfDomain::from_request_parts(parts, state).await?;
-        Ok(Self(TopicName::new(domain, namespace, &topic)?))
+        let Scheme(scheme) = Scheme::from_request_parts(parts, state).await?;
+        Ok(Self(TopicName::of_scheme(scheme, namespace, &topic)?))
     }
 }
 

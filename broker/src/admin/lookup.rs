@@ -20,9 +20,8 @@ pub(super) fn routes() -> Routes {
             .route("/{tenant}/{namespace}/{topic}", get(Lookup, owner))
             .route("/{tenant}/{namespace}/{topic}/bundle", get(List, bundle))
     };
-    Routes::new()
-        .nest("/lookup/v2/topic/persistent", topics())
-        .nest("/lookup/v2/topic/non-persistent", topics())
+    let schemes = ["persistent", "non-persistent", "topic", "segment"].into_iter();
+    schemes.fold(Routes::new(), |routes, scheme| routes.nest(&format!("/lookup/v2/topic/{scheme}"), topics()))
 }
 
 async fn owner(

@@ -42,6 +42,8 @@ mod replay;
 mod resource_groups;
 mod resource_quotas;
 mod routes;
+mod scalable;
+mod scalable_stats;
 mod schemas;
 mod similar;
 mod subscription_changes;
@@ -106,6 +108,17 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             .merge(messages::routes())
             .merge(permissions::of_topics())
     };
+    // A segment is looked at like any topic, and changed by its controller only.
+    let of_segments = Routes::new()
+        .merge(topics::of_segments())
+        .merge(subscriptions::names())
+        .merge(entries::routes())
+        .merge(messages::pages())
+        .merge(why::routes())
+        .wrapped(|router| router.layer(to_owner.clone()))
+        .merge(messages::routes())
+        .merge(partitions::of_segments());
+    let of_scalable = scalable::routes().merge(policies::of_topics()).merge(permissions::of_topics());
     let admin = Routes::new()
         .merge(brokers::routes())
         .merge(broker_stats::routes())
@@ -129,7 +142,9 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(permissions::of_namespaces())
         .merge(schemas::routes())
         .nest("/persistent", of_topics())
-        .nest("/non-persistent", of_topics());
+        .nest("/non-persistent", of_topics())
+        .nest("/scalable", of_scalable)
+        .nest("/segment", of_segments);
     Routes::new()
         .nest("/admin/v2", admin)
         .merge(v1::routes())

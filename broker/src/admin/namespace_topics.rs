@@ -16,6 +16,7 @@ use super::subscription_changes::{self, Which};
 use super::targets::TOPICS_AT_A_TIME;
 use super::{Routes, Service, targets};
 use crate::broker::peers::topic_path;
+use crate::broker::scalable::{self, Request};
 use crate::broker::{BrokerService, THIS_BROKER};
 use crate::namespace::Owner;
 use crate::namespace::topic_list;
@@ -101,6 +102,17 @@ async fn on_each(
     what: Drop,
 ) -> AdminResult<NoContent> {
     targets::policies(service, name).await?;
+    for topic in service.store.scalable_topics(name).await? {
+        let request = match (what, subscription.clone()) {
+            (Drop::Subscription, Some(name)) => Request::Unsubscribe { name, force: false },
+            (_, name) => Request::SkipAll { name },
+        };
+        // The topic or the subscription may not be there.
+        match scalable::request(service, &topic, request).await.map_err(AdminError::from) {
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
     let topics = targets::stored(service, name).await?;
     let located = stream::iter(topics).map(|topic| async move {
         let owner = service.remote_owner(&topic).await?;

@@ -13,6 +13,7 @@ use super::routes::Need::TenantAdmin;
 use super::routes::get;
 use super::{Routes, Service, dead_letters, targets};
 use crate::access::{Caller, Permission};
+use crate::broker::scalable::{self, Request};
 use crate::broker::{BrokerService, partitions};
 use crate::namespace::Policies;
 use crate::policies::{DEAD_LETTER_POLICY, RESOURCE_GROUP};
@@ -68,6 +69,9 @@ async fn remove(service: Service, Namespace(name): Namespace, params: Params) ->
 
 /// Deletes a namespace with its topics, although clients use them. Can be repeated after a failure.
 pub(super) async fn delete_with_topics(service: &BrokerService, name: &NamespaceName) -> AdminResult<()> {
+    for topic in service.store.scalable_topics(name).await? {
+        scalable::request(service, &topic, Request::Delete { force: true }).await?;
+    }
     for domain in [Domain::Persistent, Domain::NonPersistent] {
         for topic in service.store.partitioned_topics(domain, name).await? {
             partitions::delete_partitioned(service, &topic, true).await?;

@@ -20,6 +20,11 @@ use crate::broker::{BrokerService, partitions};
 use crate::namespace::PartitionedTopicMetadata;
 use crate::topic::{Handle, TopicError, TopicStats};
 
+/// Tools ask it of every topic.
+pub(super) fn of_segments() -> Routes {
+    Routes::new().route("/{tenant}/{namespace}/{topic}/partitions", get(Lookup, read))
+}
+
 pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/{tenant}/{namespace}/partitioned", get(Lookup, list))

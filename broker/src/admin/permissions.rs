@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::response::NoContent;
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use serde_json::{Map, Value, json};
 
 use super::error::AdminResult;
@@ -126,11 +126,18 @@ async fn revoke_subscription(
     .await
 }
 
+/// A partition may have grants of its own.
+fn granted_as(topic: &TopicName) -> TopicName {
+    if topic.form() == Form::Regular { topic.clone() } else { topic.whole() }
+}
+
 /// The topic's own grants together with those of its namespace.
 async fn read_topic(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let auth = auth(&service, topic.namespace()).await?;
     let Json(mut granted) = or_empty(&auth[OF_NAMESPACE]);
-    if let (Some(all), Some(own)) = (granted.as_object_mut(), auth[OF_TOPICS][topic.as_str()].as_object()) {
+    if let (Some(all), Some(own)) =
+        (granted.as_object_mut(), auth[OF_TOPICS][granted_as(&topic).as_str()].as_object())
+    {
         for (role, actions) in own {
             let lists = [all.get(role), Some(actions)].into_iter().flatten().filter_map(Value::as_array);
             let mut both: Vec<Value> = Vec::new();
@@ -153,7 +160,7 @@ async fn grant_topic(
 ) -> AdminResult<NoContent> {
     let actions: Vec<Action> = body.json()?;
     edit(&service, topic.namespace(), |auth| {
-        let of_topic = object_at(object_at(auth, OF_TOPICS), topic.as_str());
+        let of_topic = object_at(object_at(auth, OF_TOPICS), granted_as(&topic).as_str());
         of_topic.insert(role.clone(), json!(actions));
     })
     .await
@@ -166,7 +173,7 @@ async fn revoke_topic(
 ) -> AdminResult<NoContent> {
     edit(&service, topic.namespace(), |auth| {
         let of_topics = object_at(auth, OF_TOPICS);
-        object_at(of_topics, topic.as_str()).remove(&role);
+        object_at(of_topics, granted_as(&topic).as_str()).remove(&role);
         of_topics.retain(|_, granted| granted.as_object().is_some_and(|granted| !granted.is_empty()));
     })
     .await

@@ -7,10 +7,10 @@ use axum::extract::{OriginalUri, Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
+use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
 use super::error::AdminResult;
-use super::extract::OfDomain;
+use super::extract::Scheme;
 use super::fan_out;
 use crate::broker::BrokerService;
 use crate::namespace::{Asked, Located, Owner};
@@ -53,7 +53,7 @@ pub(super) fn redirect(broker: &Owner, uri: &Uri, authoritative: bool) -> Respon
 /// Before any handler of a topic's path: sends the call to the topic's owner. A partitioned topic has none; its partitions have.
 pub(super) async fn to_owner(
     State(service): State<Arc<BrokerService>>,
-    OfDomain(domain): OfDomain,
+    Scheme(scheme): Scheme,
     OriginalUri(uri): OriginalUri,
     request: Request,
     next: Next,
@@ -61,7 +61,7 @@ pub(super) async fn to_owner(
     if !service.ownership.is_shared() {
         return next.run(request).await;
     }
-    let Some((topic, rest)) = topic_of(domain, request.uri().path()) else { return next.run(request).await };
+    let Some((topic, rest)) = topic_of(scheme, request.uri().path()) else { return next.run(request).await };
     let answer = match whose(&service, &topic, &rest, &uri).await {
         Ok(Whose::Ours) => return next.run(request).await,
         Ok(Whose::Other(response)) => Ok(response),
@@ -101,11 +101,11 @@ async fn whose(service: &BrokerService, topic: &TopicName, rest: &str, uri: &Uri
 }
 
 /// `/{tenant}/{namespace}/{topic}[/rest]`; `None` for what is about a namespace.
-fn topic_of(domain: Domain, path: &str) -> Option<(TopicName, String)> {
+fn topic_of(scheme: &str, path: &str) -> Option<(TopicName, String)> {
     let mut parts = path.strip_prefix('/')?.splitn(4, '/');
     let (tenant, namespace, topic) = (decode(parts.next()?)?, decode(parts.next()?)?, decode(parts.next()?)?);
     let namespace = NamespaceName::new(&tenant, &namespace).ok()?;
-    let topic = TopicName::new(domain, namespace, &topic).ok()?;
+    let topic = TopicName::of_scheme(scheme, namespace, &topic).ok()?;
     Some((topic, parts.next().unwrap_or_default().to_owned()))
 }
 
@@ -135,9 +135,8 @@ mod tests {
 
     #[test]
     fn the_topic_is_found_in_the_path() {
-        let (topic, rest) =
-            topic_of(Domain::Persistent, "/t/n/a%2Fb/subscription/s/skip/3").expect("a topic");
+        let (topic, rest) = topic_of("persistent", "/t/n/a%2Fb/subscription/s/skip/3").expect("a topic");
         assert_eq!((topic.as_str(), rest.as_str()), ("persistent://t/n/a/b", "subscription/s/skip/3"));
-        assert!(topic_of(Domain::Persistent, "/t/n").is_none());
+        assert!(topic_of("persistent", "/t/n").is_none());
     }
 }

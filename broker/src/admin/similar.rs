@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_common::text::did_you_mean;
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 
 use super::error::AdminError;
 use super::extract::{Namespace, Subscription, Tenant, Topic};
@@ -62,6 +62,13 @@ async fn hint(service: &BrokerService, head: &mut Parts) -> Option<String> {
         ));
     }
     let Topic(topic) = head.extract().await.ok()?;
+    if topic.form() != Form::Regular {
+        may(Permission::Lookup(Scope::Namespace(namespace.clone()))).await?;
+        let (topic, known) = (topic.scalable(), store.scalable_topics(&namespace).await.ok()?);
+        let list = format!("scalable-topics list {namespace}");
+        return (!known.contains(&topic))
+            .then(|| nearest(topic.local(), known.iter().map(TopicName::local), &list));
+    }
     if !store.topic_exists(&topic).await.ok()? && store.partitions(&topic).await.ok()?.is_none() {
         may(Permission::Lookup(Scope::Namespace(namespace.clone()))).await?;
         let compare = move |known: &[TopicName]| {

@@ -17,6 +17,10 @@ use super::{Routes, Service, backlog, entries, targets};
 use crate::broker::BrokerService;
 use crate::topic::{Handle, SeekTarget, StartPosition, TopicError};
 
+pub(super) fn names() -> Routes {
+    Routes::new().route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))
+}
+
 pub(super) fn routes() -> Routes {
     let of_subscription = Routes::new()
         .route("/", put(Consume, create).delete(Consume, remove))
@@ -30,8 +34,7 @@ pub(super) fn routes() -> Routes {
         .route("/properties", get(Consume, properties).put(Consume, describe))
         .route("/analyzeBacklog", post(Consume, backlog::analyze))
         .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated));
-    Routes::new()
-        .route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))
+    names()
         .route(
             "/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}",
             post(ConsumeAll, expire_all),

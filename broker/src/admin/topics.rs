@@ -22,24 +22,28 @@ use crate::broker::BrokerService;
 use crate::namespace::StoreError;
 use crate::topic::{CompactionStatus, Timeline};
 
-pub(super) fn routes() -> Routes {
+pub(super) fn of_segments() -> Routes {
     Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/stats", get(Lookup, stats))
+        .route("/{tenant}/{namespace}/{topic}/internalStats", get(Lookup, internal_stats))
+        .route("/{tenant}/{namespace}/{topic}/timeline", get(Lookup, timeline))
+        .route("/{tenant}/{namespace}/{topic}/unload", put(TenantAdmin, unload))
+}
+
+pub(super) fn routes() -> Routes {
+    of_segments()
         .route("/{tenant}/{namespace}", get(List, list))
         .route(
             "/{tenant}/{namespace}/{topic}",
             get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove),
         )
-        .route("/{tenant}/{namespace}/{topic}/stats", get(Lookup, stats))
-        .route("/{tenant}/{namespace}/{topic}/internalStats", get(Lookup, internal_stats))
         .route("/{tenant}/{namespace}/{topic}/internal-info", get(Lookup, internal_info::read))
         .route(
             "/{tenant}/{namespace}/{topic}/offload",
             get(TenantAdmin, offload_status).put(TenantAdmin, offload),
         )
         .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(Consume, last_message_id))
-        .route("/{tenant}/{namespace}/{topic}/unload", put(TenantAdmin, unload))
         .route("/{tenant}/{namespace}/{topic}/terminate", post(TenantAdmin, terminate))
-        .route("/{tenant}/{namespace}/{topic}/timeline", get(Lookup, timeline))
         .route("/{tenant}/{namespace}/{topic}/truncate", delete(TenantAdmin, truncate))
         .route("/{tenant}/{namespace}/{topic}/trim", post(TenantAdmin, trim))
         .route(

@@ -18,6 +18,7 @@ static UNDELETED: Trouble = Trouble::new("delete topics that nobody uses");
 impl BrokerService {
     /// Deletes a topic that this broker serves. One that does not exist is `NotFound`, and leaves nothing behind either.
     pub(crate) async fn delete_topic(&self, topic: &TopicName, force: bool) -> Result<(), LoadError> {
+        self.store.check_regular(topic).await?;
         match self.topics.delete(topic, force, self.forget_topic(topic)).await {
             Ok(forgotten) => Ok(forgotten?),
             // An earlier try may have failed after the topic was gone.
@@ -37,6 +38,10 @@ impl BrokerService {
     ) -> Result<bool, LoadError> {
         // Brokers delete their own topics themselves.
         if is_heartbeat(topic) || topic_list::is_system(topic) {
+            return Ok(false);
+        }
+        // Its controller deletes a segment, also one that was a regular topic.
+        if self.store.scalable(topic).await?.is_some() {
             return Ok(false);
         }
         // One that goes only if it holds nothing: a schema was given to it to be kept.

@@ -57,8 +57,8 @@ impl BrokerService {
         };
         // The broker that is to have the bundle claims it when it is asked, as by a client.
         let (namespace, local) = (topic.namespace(), encode(topic.local()));
-        let domain = topic.domain().as_str();
-        let path = format!("/lookup/v2/topic/{domain}/{namespace}/{local}?authoritative={authoritative}");
+        let scheme = topic.scheme();
+        let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative={authoritative}");
         let answer = self.call_broker(&broker, Method::GET, &path, "").await.ok()?;
         let found: Value = serde_json::from_slice(&answer.body).ok()?;
         let url = |name: &str| found[name].as_str().filter(|url| !url.is_empty()).map(str::to_owned);

@@ -14,6 +14,7 @@ mod lookups;
 mod non_persistent;
 pub(crate) mod partitions;
 pub mod peers;
+pub(crate) mod scalable;
 mod searches;
 pub(crate) mod unloaded;
 
@@ -76,6 +77,7 @@ pub struct BrokerService {
     pub(crate) searches: searches::Searches,
     census: census::Last,
     pub(crate) kafka: kafka::Kafka,
+    pub(crate) scalable: scalable::Scalable,
     /// For questions to bookies about themselves.
     pub(crate) ledgers: Option<magnetar_ledger::Client>,
     /// For the leader: which broker has which part of resource groups' rates.
@@ -120,6 +122,7 @@ impl BrokerService {
             searches: Default::default(),
             census: Default::default(),
             kafka: Default::default(),
+            scalable: Default::default(),
             ledgers: None,
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock)),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),

@@ -27,8 +27,21 @@ pub(crate) enum ChangeError {
     Unreachable(#[from] Unreachable),
     #[error("another broker answers {} {}", .0.status, String::from_utf8_lossy(&.0.body))]
     Refused(PeerAnswer),
-    #[error("the subscriptions of partition 0 cannot be understood: {0}")]
+    #[error("the answer of a partition or segment cannot be understood: {0}")]
     Stats(#[from] serde_json::Error),
+}
+
+impl ChangeError {
+    /// Whether a topic was not, or no more, where it was looked for.
+    pub(crate) fn has_moved(&self) -> bool {
+        match self {
+            ChangeError::Here(error) => {
+                matches!(error, LoadError::NotServed(_) | LoadError::Topic(TopicError::NotReady(_)))
+            }
+            ChangeError::Refused(answer) => answer.status == 503,
+            ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
+        }
+    }
 }
 
 impl From<StoreError> for ChangeError {

@@ -157,7 +157,7 @@ pub(crate) fn redirected<B>(answer: &Response<B>) -> Option<String> {
 
 /// The topic's path below the REST's root.
 pub(crate) fn topic_path(topic: &TopicName) -> String {
-    format!("/admin/v2/{}/{}/{}", topic.domain().as_str(), topic.namespace(), encode(topic.local()))
+    format!("/admin/v2/{}/{}/{}", topic.scheme_in_paths(), topic.namespace(), encode(topic.local()))
 }
 
 impl BrokerService {

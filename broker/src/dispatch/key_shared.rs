@@ -9,6 +9,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use magnetar_proto::ids::Position;
 
+use super::buckets::Buckets;
 use super::members::Members;
 use super::pending::Held;
 use super::pool::Pool;
@@ -23,12 +24,15 @@ pub use super::sticky::STICKY_RANGE;
 pub enum Routing {
     AutoSplit,
     Sticky,
+    /// For stream consumers that share a segment of a scalable topic.
+    Buckets,
 }
 
 #[derive(Debug)]
 enum Owners {
     Ring(Ring),
     Sticky(Sticky),
+    Buckets(Buckets),
 }
 
 /// The dispatcher of a Key_Shared subscription.
@@ -47,6 +51,7 @@ impl KeyShared {
         let owners = match routing {
             Routing::AutoSplit => Owners::Ring(Ring::default()),
             Routing::Sticky => Owners::Sticky(Sticky::default()),
+            Routing::Buckets => Owners::Buckets(Buckets::default()),
         };
         KeyShared { pool: Pool::new(limits), owners, out_of_order, in_flight: HashMap::new() }
     }
@@ -55,6 +60,7 @@ impl KeyShared {
         match self.owners {
             Owners::Ring(_) => Routing::AutoSplit,
             Owners::Sticky(_) => Routing::Sticky,
+            Owners::Buckets(_) => Routing::Buckets,
         }
     }
 
@@ -70,9 +76,10 @@ impl KeyShared {
 
     pub(super) fn slot(&self, tag: Option<u32>) -> Option<u32> {
         let hash = tag.unwrap_or(0);
-        Some(match self.owners {
+        Some(match &self.owners {
             Owners::Ring(_) => Ring::slot(hash),
             Owners::Sticky(_) => hash % STICKY_RANGE,
+            Owners::Buckets(buckets) => buckets.slot(hash),
         })
     }
 
@@ -80,6 +87,7 @@ impl KeyShared {
         match &self.owners {
             Owners::Ring(ring) => ring.owner(slot),
             Owners::Sticky(sticky) => sticky.owner(slot),
+            Owners::Buckets(buckets) => buckets.owner(slot),
         }
     }
 
@@ -95,6 +103,7 @@ impl KeyShared {
         match &mut self.owners {
             Owners::Ring(ring) => ring.add(spec.id, &spec.name),
             Owners::Sticky(sticky) => sticky.add(spec.id, &spec.ranges).map_err(JoinError::Ranges)?,
+            Owners::Buckets(buckets) => buckets.add(spec.id, &spec.ranges).map_err(JoinError::Ranges)?,
         }
         self.pool.members.add(&spec);
         Ok(Vec::new())
@@ -104,6 +113,7 @@ impl KeyShared {
         match &mut self.owners {
             Owners::Ring(ring) => ring.remove(id),
             Owners::Sticky(sticky) => sticky.remove(id),
+            Owners::Buckets(buckets) => buckets.remove(id),
         }
         let released = self.pool.take_back(id, None, false);
         self.landed(&released);

@@ -4,6 +4,7 @@
 //! by one; the answer says who gets the entry. It must never know of sockets, ledgers, cursors or the clock: time is
 //! a parameter, entries are an [`EntryInfo`], so that a test runs every behaviour in microseconds.
 
+mod buckets;
 mod key_shared;
 mod limits;
 mod members;

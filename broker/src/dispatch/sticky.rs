@@ -14,12 +14,16 @@ pub enum RangeConflict {
     Empty,
     OutOfBounds { start: u32, end: u32 },
     Overlap { start: u32, end: u32 },
+    Buckets,
 }
 
 impl fmt::Display for RangeConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RangeConflict::Empty => write!(f, "a sticky consumer must name its hash ranges"),
+            RangeConflict::Buckets => {
+                write!(f, "all consumers must name the same buckets, which cover every hash")
+            }
             RangeConflict::OutOfBounds { start, end } => {
                 write!(f, "hash range [{start}, {end}] is outside 0..{STICKY_RANGE} or reversed")
             }

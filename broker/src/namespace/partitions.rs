@@ -74,6 +74,7 @@ impl NamespaceStore {
         if self.topic_exists(topic).await? {
             return Err(StoreError::Exists(format!("topic {topic}")));
         }
+        self.check_regular(topic).await?;
         let namespace = topic.namespace();
         self.check_room(namespace, metadata.partitions).await?;
         let (parent_key, parent_what) = (layout::namespace(namespace), format!("namespace {namespace}"));

@@ -46,7 +46,7 @@ impl PolicyCache {
     /// What holds for a topic.
     pub async fn of(&self, topic: &TopicName) -> Result<TopicPolicies, StoreError> {
         let (common, own) = try_join(self.common(topic.namespace()), self.own(topic)).await?;
-        Ok(common.with(&own))
+        Ok(common.with(&own).of(topic))
     }
 
     /// What would hold for it with these policies of its own.
@@ -110,7 +110,7 @@ impl PolicyCache {
 
     /// The record of a topic's own policies.
     pub(crate) async fn own(&self, topic: &TopicName) -> Result<Arc<Map<String, Value>>, StoreError> {
-        let base = topic.without_partition();
+        let base = topic.whole();
         let known = self.memory().topics.get(&base).cloned();
         if let Some(known) = known {
             return Ok(known);

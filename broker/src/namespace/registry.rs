@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, Shared, join_all};
 use futures::stream::{self, StreamExt};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 use tokio::sync::Semaphore;
 
 use super::error::{LoadError, StoreError};
@@ -45,6 +45,8 @@ struct Slots {
     /// No load begins any more.
     closed: bool,
     topics: HashMap<TopicName, Slot>,
+    /// Those of the topics that are segments, or were until the last [`TopicRegistry::loaded_segments`].
+    segments: HashSet<TopicName>,
     /// See [`TopicRegistry::take_departed`].
     departed: HashSet<TopicName>,
     /// Topics that are being deleted, with their policies and schemas; the signal is given at the end.
@@ -106,6 +108,41 @@ impl TopicRegistry {
         }
     }
 
+    /// For a scalable topic's controller, which knows that the segment is to be there: creates it if it is not.
+    pub(crate) async fn load_segment(
+        self: &Arc<Self>,
+        segment: &TopicName,
+        purpose: Purpose,
+    ) -> Result<Handle, LoadError> {
+        self.check_owned(segment).await?;
+        Ok(self.load(segment, purpose)?.await?)
+    }
+
+    /// The same; `None` if it is not there.
+    pub(crate) async fn load_stored(
+        self: &Arc<Self>,
+        segment: &TopicName,
+        purpose: Purpose,
+    ) -> Result<Option<Handle>, LoadError> {
+        match self.get(segment) {
+            None if self.store.topic_exists(segment).await? => {
+                self.load_segment(segment, purpose).await.map(Some)
+            }
+            loaded => Ok(loaded),
+        }
+    }
+
+    /// The segments in memory, without a look at the other topics.
+    pub(crate) fn loaded_segments(&self) -> Vec<(TopicName, Handle)> {
+        let Slots { topics, segments, .. } = &mut *self.slots();
+        segments.retain(|segment| topics.contains_key(segment));
+        let loaded = |segment: &TopicName| match topics.get(segment)? {
+            Slot::Loaded(handle) if !handle.is_closed() => Some((segment.clone(), handle.clone())),
+            _ => None,
+        };
+        segments.iter().filter_map(loaded).collect()
+    }
+
     /// Creates a plain topic, or a partition, whatever the policies say of first use; `Exists` if it is there.
     pub async fn create(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
         self.check_owned(topic).await?;
@@ -114,6 +151,7 @@ impl TopicRegistry {
         if partitioned || self.store.topic_exists(topic).await? {
             return Err(StoreError::Exists(format!("topic {topic}")).into());
         }
+        self.store.check_regular(topic).await?;
         // Partitions were counted with their topic; a name that only looks like one was not.
         let is_counted = match topic.partition() {
             Some(number) => self
@@ -184,7 +222,10 @@ impl TopicRegistry {
     /// partitioned-topic record here if that is what its first use creates.
     pub async fn partitions_for_use(&self, topic: &TopicName, create: bool) -> Result<u32, LoadError> {
         let policies = self.policies(topic).await?;
-        if topic.partition().is_some() {
+        if topic.form() == Form::Scalable {
+            self.store.check_regular(topic).await?;
+        }
+        if topic.partition().is_some() || topic.form() == Form::Segment {
             return Ok(0);
         }
         if let Some(record) = self.store.partitions(topic).await? {
@@ -357,6 +398,11 @@ impl TopicRegistry {
 
     async fn admit(&self, topic: &TopicName, create: bool) -> Result<(), LoadError> {
         let policies = self.policies(topic).await?;
+        match topic.form() {
+            Form::Regular => {}
+            Form::Scalable => return Ok(self.store.check_regular(topic).await?),
+            Form::Segment => return self.admit_segment(topic).await,
+        }
         let base = topic.without_partition();
         match (self.store.partitions(&base).await?, topic.partition()) {
             (Some(record), _) if record.deleted => return Err(LoadError::NotFound(topic.clone())),
@@ -372,10 +418,23 @@ impl TopicRegistry {
         if self.store.topic_exists(topic).await? {
             return Ok(());
         }
+        self.store.check_regular(topic).await?;
         if !(create && self.may_create(&policies)) {
             return Err(LoadError::NotFound(topic.clone()));
         }
         self.check_room(topic).await
+    }
+
+    /// An active segment appears on first use. A sealed one must not: it would take messages again.
+    async fn admit_segment(&self, name: &TopicName) -> Result<(), LoadError> {
+        let layout = self.store.scalable_in_use(name).await?.map(|record| record.layout);
+        let segment = layout.as_ref().and_then(|layout| {
+            layout.get(name.segment()?).filter(|segment| layout.name_of(name, segment) == *name)
+        });
+        match segment {
+            Some(segment) if segment.is_active() || self.store.topic_exists(name).await? => Ok(()),
+            _ => Err(LoadError::NotFound(name.clone())),
+        }
     }
 
     /// Whether the namespace may have one more topic. Non-persistent ones do not count.
@@ -447,6 +506,7 @@ impl TopicRegistry {
         }
         let loading = self.start_load(topic.clone(), purpose, previous);
         slots.topics.insert(topic.clone(), Slot::Loading(loading.clone()));
+        slots.segments.extend((topic.form() == Form::Segment).then(|| topic.clone()));
         Ok(loading)
     }
 

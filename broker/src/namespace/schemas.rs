@@ -208,7 +208,7 @@ fn numbered(known: &[Numbered]) -> Vec<(u64, &api::Schema)> {
 }
 
 fn parent(topic: &TopicName) -> String {
-    let base = topic.without_partition();
+    let base = topic.whole();
     format!("{ROOT}/{}/{}", base.namespace(), encode(base.local()))
 }
 

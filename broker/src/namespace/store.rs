@@ -14,6 +14,7 @@ use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
 use super::topic_list;
 use crate::policies::RESOURCE_GROUP;
+use crate::scalable::Record;
 
 /// What was read after so many changes.
 type Remembered<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
@@ -197,7 +198,8 @@ impl NamespaceStore {
     /// `NotEmpty` while it has topics. The record of its bundles is deleted too: their owners watch it and release them.
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), StoreError> {
         let has_volatile = !self.partitioned_topics(Domain::NonPersistent, name).await?.is_empty();
-        if has_volatile || !self.topics(name).await?.is_empty() {
+        let has_scalable = !self.scalable_topics(name).await?.is_empty();
+        if has_volatile || has_scalable || !self.topics(name).await?.is_empty() {
             return Err(StoreError::NotEmpty(namespace_called(name)));
         }
         let (policies, bundles) = (layout::namespace(name), layout::local_policies(name));
@@ -236,7 +238,7 @@ impl NamespaceStore {
         Ok(topics)
     }
 
-    /// `Invalid` if the namespace's policies do not let it have so many topics more. Each partition counts as one, system topics
+    /// `Invalid` if the namespace's policies do not let it have so many topics more. Each partition or segment counts as one, system topics
     /// count only under a ceiling: any client can use their names.
     pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
         let policies = self.policies_in_force(namespace).await?.unwrap_or_default();
@@ -250,6 +252,10 @@ impl NamespaceStore {
         let topics = self.topics(namespace).await?;
         let count =
             topics.iter().filter(|topic| ceiling.is_some() || !topic_list::is_system(topic)).count() as u64;
+        let of_record = |Record { layout, .. }: &Record| {
+            Some(layout.segments.iter().filter(|segment| !layout.is_legacy(segment)).count() as u64)
+        };
+        let count = count + self.scan_scalable(Some(namespace), of_record).await?.values().sum::<u64>();
         if count + u64::from(more) <= max {
             return Ok(());
         }

@@ -14,9 +14,9 @@ pub const TOPIC_POLICIES: &str = "/magnetar/topic-policies";
 /// Lost races in a row before giving up.
 const UPDATE_ATTEMPTS: usize = 16;
 
-/// Where a topic's record lies; all partitions share it.
+/// Where a topic's record lies; all partitions or segments share it.
 pub fn topic_policies_key(topic: &TopicName) -> String {
-    let base = topic.without_partition();
+    let base = topic.whole();
     format!("{TOPIC_POLICIES}/{}/{}/{}", base.namespace(), base.domain().as_str(), encode(base.local()))
 }
 

@@ -26,7 +26,7 @@ pub struct DeadLetterPolicy {
     pub dead_letter_topic: Option<TopicText>,
 }
 
-/// Text that is a topic's name.
+/// Text that is a regular topic's name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TopicText(pub TopicName);
@@ -35,7 +35,7 @@ impl TryFrom<String> for TopicText {
     type Error = magnetar_common::topic_name::InvalidName;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        Ok(TopicText(text.parse()?))
+        Ok(TopicText(TopicName::regular(&text)?))
     }
 }
 
@@ -73,13 +73,13 @@ impl DeadLetterPolicies {
     pub fn of(&self, topic: &str, subscription: &str) -> Option<(u32, TopicName)> {
         let policy = self.of_subscriptions.get(subscription).or(self.of_all.as_ref())?;
         let topic: TopicName = topic.parse().ok()?;
-        let base = topic.without_partition();
+        let base = topic.whole();
         let target = match &policy.dead_letter_topic {
             Some(TopicText(target)) => target.clone(),
             None if base.local().ends_with(SUFFIX) => return None,
             None => format!("{base}-{subscription}{SUFFIX}").parse().ok()?,
         };
-        (target.without_partition() != base).then_some((policy.max_redeliver_count, target))
+        (target.whole() != base).then_some((policy.max_redeliver_count, target))
     }
 }
 

@@ -51,11 +51,11 @@ impl Grants {
         }
     }
 
-    /// On a topic, or with `None` on all. A partition has the grants of its topic too.
+    /// On a topic, or with `None` on all. A partition or a segment has the grants of its topic too.
     pub fn allow(&self, role: &str, action: Action, topic: Option<&TopicName>) -> bool {
         let has = |roles: &ByRole| roles.get(role).is_some_and(|actions| actions.contains(&action));
         let on = |topic: &TopicName| self.destination_auth.get(topic.as_str()).is_some_and(has);
-        has(&self.namespace_auth) || topic.is_some_and(|topic| on(topic) || on(&topic.without_partition()))
+        has(&self.namespace_auth) || topic.is_some_and(|topic| on(topic) || on(&topic.whole()))
     }
 
     /// Whether a role that may consume may use this subscription, or with `None` every one.

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::auto_scale::is_auto_scale;
 use super::dead_letter::DeadLetterPolicy;
 use super::entry_filters::are_entry_filters;
 use super::read::quorums;
@@ -33,6 +34,8 @@ pub enum Kind {
     Clusters,
     /// A flag that is set by an empty body, too.
     Switch,
+    /// When segments are split and merged.
+    AutoScale,
 }
 
 impl Kind {
@@ -51,6 +54,7 @@ impl Kind {
             Kind::Rate => {
                 value.as_object().is_some_and(|rate| rate.values().all(|v| v.is_i64() || v.is_boolean()))
             }
+            Kind::AutoScale => is_auto_scale(value),
             Kind::DeadLetters => DeadLetterPolicy::deserialize(value).is_ok(),
             Kind::EntryFilters => are_entry_filters(value),
             Kind::Inactive => {
@@ -86,6 +90,9 @@ impl Kind {
                 r#"{"deleteWhileInactive": true, "maxInactiveDurationSeconds": 60, "inactiveTopicDeleteMode": "delete_when_no_subscriptions" or "delete_when_subscriptions_caught_up"}"#
             }
             Kind::Clusters => r#"the name of one cluster, as in ["standalone"]"#,
+            Kind::AutoScale => {
+                r#"{"enabled": true, "maxSegments": 64, "splitMsgRateInThreshold": 10000, …}: known fields, numbers from 0, and minSegments no more than maxSegments"#
+            }
             Kind::Switch => "true or false, or by a body that is empty",
             Kind::DeadLetters => {
                 r#"{"maxRedeliverCount": 3}, with "deadLetterTopic" if it is not to be {topic}-{subscription}-DLQ"#

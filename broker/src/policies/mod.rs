@@ -3,6 +3,7 @@
 //! `namespace` reads and follows the stored records; a topic asks a [`PolicySource`] when it is opened. This module must never know
 //! where policies are stored, nor what a topic does with one.
 
+mod auto_scale;
 mod ceilings;
 mod dead_letter;
 mod entry_filters;
@@ -14,6 +15,7 @@ mod source;
 mod table;
 mod values;
 
+pub use auto_scale::{AUTO_SCALE, AutoScale, Traffic};
 pub use ceilings::Ceilings;
 pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicies, DeadLetterPolicy};
 pub use grants::{Action, GRANTS, Grants};

@@ -1,10 +1,12 @@
 //! How the values of records become those that topics act on. Each function reads one property; what does not fit is as if it were
 //! not set.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Map, Value};
 
+use super::auto_scale::AutoScale;
 use super::dead_letter::DeadLetterPolicies;
 use super::entry_filters::by_properties;
 use super::rate::Rate;
@@ -37,6 +39,12 @@ impl Records<'_> {
 /// For what the records of policies do not have: it is filled in later.
 pub(super) fn in_another_record<T: Default>(_: &Records<'_>, _: &str) -> T {
     T::default()
+}
+
+/// The topic's own wins field by field.
+pub(super) fn auto_scale(records: &Records<'_>, property: &str) -> Option<Arc<AutoScale>> {
+    records.find(property)?;
+    Some(Arc::new(AutoScale::new(&[records.topic.get(property), records.namespace.get(property)])))
 }
 
 /// 0 is no limit.

@@ -1,10 +1,13 @@
 //! Every policy, a row each: how operators name it, where records keep it, what it may be, and what a topic makes of it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_common::topic_name::{Form, TopicName};
 use magnetar_ledger::placement::Isolation;
 use serde_json::{Map, Value};
 
+use super::auto_scale::{AUTO_SCALE, AutoScale};
 use super::dead_letter::{DEAD_LETTER_POLICY, DeadLetterPolicies};
 use super::entry_filters::ENTRY_FILTERS;
 use super::kind::Kind;
@@ -125,6 +128,8 @@ policies! {
         /// A subscription without consumers is deleted after this time.
         subscription_expiry: Option<Duration> = minutes("subscription_expiration_time_minutes"),
             Count, "subscriptionExpirationTime", "";
+        /// When the segments of a scalable topic are split and merged. Unset: [`AutoScale::default`].
+        auto_scale: Option<Arc<AutoScale>> = auto_scale(AUTO_SCALE), AutoScale, AUTO_SCALE, "autoScalePolicy";
         /// Which bookies new ledgers may lie on. In a record of its own.
         isolation: Isolation = in_another_record("");
         /// Those of its cluster, its tenant and its namespace. In records of their own.
@@ -144,6 +149,17 @@ policies! {
             "dispatcherPauseOnAckStatePersistent", "dispatcherPauseOnAckStatePersistent";
         "subscription_auth_mode", Text, "subscriptionAuthMode", "";
         "properties", Object, "properties", "";
+    }
+}
+
+impl TopicPolicies {
+    /// What of them holds for a name. A segment cannot tell whether its topic or a subscription is unused: their consumers may be
+    /// reading its parent.
+    pub(crate) fn of(self, topic: &TopicName) -> Self {
+        match topic.form() {
+            Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
+            Form::Regular | Form::Scalable => self,
+        }
     }
 }
 

@@ -56,8 +56,7 @@ pub(super) enum Request {
     ScalableTopicSubscribe(Box<api::CommandScalableTopicSubscribe>),
     ScalableTopicUnsubscribe(api::CommandScalableTopicUnsubscribe),
     WatchScalableTopics(api::CommandWatchScalableTopics),
-    /// Of what was refused: nothing is to be done.
-    WatchScalableTopicsClose,
+    WatchScalableTopicsClose(api::CommandWatchScalableTopicsClose),
 }
 
 /// Exhaustive, so that a new command cannot be forgotten.
@@ -104,7 +103,9 @@ pub(super) fn route(command: Command) -> Route {
             Route::Request(Request::ScalableTopicUnsubscribe(command))
         }
         Command::WatchScalableTopics(command) => Route::Request(Request::WatchScalableTopics(command)),
-        Command::WatchScalableTopicsClose(_) => Route::Request(Request::WatchScalableTopicsClose),
+        Command::WatchScalableTopicsClose(command) => {
+            Route::Request(Request::WatchScalableTopicsClose(command))
+        }
         // Answers and notices that only a broker sends.
         Command::Connected(_)
         | Command::SendReceipt(_)
@@ -167,8 +168,8 @@ impl Context {
             Request::ScalableTopicClose(command) => self.layouts.stop(command.session_id),
             Request::ScalableTopicSubscribe(command) => self.on_scalable_topic_subscribe(room, *command),
             Request::ScalableTopicUnsubscribe(command) => self.on_scalable_topic_unsubscribe(&command),
-            Request::WatchScalableTopics(command) => self.on_watch_scalable_topics(&command),
-            Request::WatchScalableTopicsClose => {}
+            Request::WatchScalableTopics(command) => self.on_watch_scalable_topics(room, command),
+            Request::WatchScalableTopicsClose(command) => self.scalable_watchers.stop(command.watch_id),
         }
     }
 

@@ -21,7 +21,6 @@ use tokio::io::AsyncReadExt;
 
 use super::commands::{Route, route};
 use super::context::Context;
-use super::groups::Groups;
 use super::guard::Guard;
 use super::handshake;
 use super::keepalive::{KeepAlive, Tick};
@@ -89,10 +88,9 @@ impl broker::Connection for Outbound {
 }
 
 /// Serves a connection until it ends; its producers and consumers are gone from their topics when this returns. `slow_clients` and
-/// `groups` are shared by all connections of the broker. With authentication it must be admitted by `deadline`, on the broker's clock.
+/// With authentication it must be admitted by `deadline`, on the broker's clock.
 pub(crate) async fn serve(
     slow_clients: SlowClients,
-    groups: Arc<Groups>,
     service: Arc<BrokerService>,
     stream: Stream,
     link: Link,
@@ -100,8 +98,7 @@ pub(crate) async fn serve(
 ) {
     let connection = service.connections.next_id();
     let outbound = Outbound::among(slow_clients.clone(), connection, stream.peer.clone());
-    let mut context = Context::new(Arc::clone(&service), outbound.clone());
-    context.groups = groups;
+    let context = Context::new(Arc::clone(&service), outbound.clone());
     let registered = service.connections.register(connection, outbound.clone());
     let writer = {
         let sessions = Arc::clone(&context.sessions);
@@ -123,6 +120,7 @@ pub(crate) async fn serve(
     let end = reader.run(deadline).await;
     log_end(&outbound, &end);
     reader.context.watchers.end();
+    reader.context.scalable_watchers.end();
     reader.context.layouts.end();
     reader.context.memberships.end();
     for topic in reader.context.sessions.end() {

@@ -38,6 +38,9 @@ impl Context {
         let topic = topics.get_or_load(&name, command.force_topic_creation()).await?;
         let create_missing = self.service.may_create_subscription(&name).await?;
         self.register_consumer_schema(&name, command.schema.as_ref()).await?;
+        if create_missing && command.durable() {
+            self.subscribe_to_whole(&name, &topic, &command).await?;
+        }
         *entered = Some(topic.clone());
         let mut probed = false;
         loop {
@@ -180,6 +183,7 @@ fn key_shared(meta: &api::KeySharedMeta) -> KeySharedPolicy {
     let bound = |value: i32| u32::try_from(value).unwrap_or(u32::MAX);
     KeySharedPolicy {
         routing: match meta.key_shared_mode() {
+            _ if meta.entry_bucket_dispatch() => Routing::Buckets,
             api::KeySharedMode::AutoSplit => Routing::AutoSplit,
             api::KeySharedMode::Sticky => Routing::Sticky,
         },

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use magnetar_proto::pulsar::{Command, api};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::groups::Groups;
 use super::guard::Permit;
 use super::layouts::LAYOUTS_MAX;
 use super::members::MEMBERSHIPS_MAX;
@@ -33,12 +32,11 @@ pub(super) struct Context {
     pub(super) permit: Permit,
     pub(super) sessions: Arc<Sessions>,
     pub(super) watchers: Arc<OpenRequests>,
-    /// Sessions for the layout of partitioned topics.
+    pub(super) scalable_watchers: Arc<OpenRequests>,
+    /// Sessions for the layout of topics.
     pub(super) layouts: Arc<OpenRequests>,
     /// Of groups of consumers.
     pub(super) memberships: Arc<OpenRequests>,
-    /// Those of all connections.
-    pub(super) groups: Arc<Groups>,
     requests: Arc<Semaphore>,
 }
 
@@ -54,9 +52,9 @@ impl Context {
             permit: Permit::default(),
             sessions: Arc::default(),
             watchers: Arc::new(OpenRequests::new(WATCHERS_MAX)),
+            scalable_watchers: Arc::new(OpenRequests::new(WATCHERS_MAX)),
             layouts: Arc::new(OpenRequests::new(LAYOUTS_MAX)),
             memberships: Arc::new(OpenRequests::new(MEMBERSHIPS_MAX)),
-            groups: Arc::default(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
     }

@@ -8,7 +8,6 @@ use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
 use super::context::{Context, Room};
 use super::errors::for_lookup;
 use super::frames::encoded;
-use super::names::topic_name;
 use super::refusal::Refusal;
 use crate::namespace::{Asked, Located, topic_list};
 
@@ -22,7 +21,7 @@ impl Context {
     }
 
     async fn partitions(&self, command: &api::CommandPartitionedTopicMetadata) -> Result<u32, Refusal> {
-        let topic = topic_name(&command.topic)?;
+        let topic: TopicName = command.topic.parse()?;
         let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
         Ok(self.service.topics.partitions_for_use(&topic, command.metadata_auto_creation_enabled()).await?)
     }
@@ -39,7 +38,7 @@ impl Context {
     }
 
     async fn locate(&self, command: &api::CommandLookupTopic) -> Result<Located, Refusal> {
-        let topic = topic_name(&command.topic)?;
+        let topic: TopicName = command.topic.parse()?;
         let listener = command.advertised_listener_name.as_deref();
         let asked = Asked { authoritative: command.authoritative(), listener };
         let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;

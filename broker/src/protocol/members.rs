@@ -2,26 +2,22 @@
 //!
 //! A member gets its segments here, and consumes each of them with an ordinary SUBSCRIBE.
 
-use std::time::Duration;
-
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::Form;
 use magnetar_proto::pulsar::api;
 
 use super::context::{Context, Room};
 use super::errors::for_lookup;
-use super::groups::{Key, Membership};
-use super::growth::Growth;
+use super::layout::assignment;
+use super::names::segmented_topic;
 use super::refusal::Refusal;
-use crate::namespace::Asked;
+use crate::broker::scalable::{LayoutFeed, Membership, Told};
+use crate::scalable::Reading;
 
 /// Memberships of one connection.
 pub(super) const MEMBERSHIPS_MAX: usize = 1_000;
 
 /// Of a subscription, and of a consumer: they are kept as long as it is a member.
 const NAME_BYTES_MAX: usize = 1_024;
-
-/// How often a cluster's broker looks whether it still serves the topics of its members.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 impl Context {
     pub(super) fn on_scalable_topic_subscribe(
@@ -42,11 +38,11 @@ impl Context {
                 joined = context.join(&command) => joined,
             };
             match joined {
-                Ok((topic, membership, growth)) => drop(tokio::spawn(async move {
+                Ok(membership) => drop(tokio::spawn(async move {
                     tokio::select! {
                         biased;
                         () = stop.given() => {}
-                        () = context.stay(&topic, &membership, growth) => {}
+                        () = context.stay(id, membership) => {}
                     }
                 })),
                 Err(refusal) => {
@@ -57,10 +53,8 @@ impl Context {
         });
     }
 
-    async fn join(
-        &self,
-        command: &api::CommandScalableTopicSubscribe,
-    ) -> Result<(TopicName, Membership, Growth), Refusal> {
+    /// Answers the request with the new member's segments.
+    async fn join(&self, command: &api::CommandScalableTopicSubscribe) -> Result<Membership, Refusal> {
         for name in [&command.subscription, &command.consumer_name] {
             if name.is_empty() || name.len() > NAME_BYTES_MAX {
                 let reason =
@@ -68,52 +62,38 @@ impl Context {
                 return Err(Refusal::not_allowed(reason));
             }
         }
-        let (layout, growth) = self.layout(&command.topic, true).await?;
-        if !self.service.ownership.is_owned(&layout.topic) {
-            return Err(Refusal::not_ready(format!(
-                "another broker serves {}; look it up again",
-                layout.topic
-            )));
+        let topic = segmented_topic(&command.topic)?;
+        let elsewhere = || Refusal::not_ready(format!("another broker serves {topic}; look it up again"));
+        // A scalable topic is created by the session for its layout, which knows whether the client wants that.
+        let feed = LayoutFeed::open(&self.service, &topic, topic.form() == Form::Regular).await?;
+        if !self.service.ownership.is_owned(&topic) {
+            return Err(elsewhere());
         }
-        let topic = layout.topic.clone();
-        let key = Key {
-            topic: topic.clone(),
-            subscription: command.subscription.clone(),
-            kind: command.consumer_type(),
+        let reading = match command.consumer_type() {
+            api::ScalableConsumerType::Stream => Reading::Stream,
+            api::ScalableConsumerType::Checkpoint => Reading::Checkpoint,
         };
-        let membership = self.groups.join(key, &layout, self.outbound.clone(), command);
-        Ok((topic, membership, growth))
+        let mut membership =
+            Membership::new(&self.service, feed, &command.subscription, reading, &command.consumer_name);
+        let Told::Segments(told) = membership.next().await else { return Err(elsewhere()) };
+        self.send(api::CommandScalableTopicSubscribeResponse {
+            request_id: command.request_id,
+            assignment: Some(assignment(membership.topic(), &told)),
+            ..Default::default()
+        });
+        Ok(membership)
     }
 
-    /// As long as the topic is served here.
-    async fn stay(&self, topic: &TopicName, membership: &Membership, mut growth: Growth) {
-        loop {
-            tokio::select! {
-                layout = growth.next() => membership.grow(&layout),
-                () = self.moved_away(topic) => {
-                    // Nothing else makes a client ask the other broker for its segments; upstream does the same.
-                    tracing::info!(%topic, client = self.outbound.client().address, "its group of consumers moves with it");
-                    return self.outbound.close();
-                }
-            }
+    /// As long as the topic is controlled here.
+    async fn stay(&self, consumer_id: u64, mut membership: Membership) {
+        while let Told::Segments(told) = membership.next().await {
+            let assignment = assignment(membership.topic(), &told);
+            self.send(api::CommandScalableTopicAssignmentUpdate { consumer_id, assignment });
         }
-    }
-
-    /// Resolves when another broker serves the topic. One that has lost touch with the others goes on.
-    async fn moved_away(&self, topic: &TopicName) {
-        let ownership = &self.service.ownership;
-        if !ownership.is_shared() {
-            std::future::pending::<()>().await;
-        }
-        loop {
-            self.service.clock.sleep(LOOK_EVERY).await;
-            let moved = !ownership.is_owned(topic)
-                && ownership.locate(topic, Asked::default()).await.is_ok()
-                && !ownership.is_owned(topic);
-            if moved {
-                return;
-            }
-        }
+        // Nothing else makes a client ask the other broker for its segments; upstream does the same.
+        let (topic, client) = (membership.topic(), &self.outbound.client().address);
+        tracing::info!(%topic, client, "its group of consumers moves with it");
+        self.outbound.close();
     }
 
     pub(super) fn on_scalable_topic_unsubscribe(&self, command: &api::CommandScalableTopicUnsubscribe) {

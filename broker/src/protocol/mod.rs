@@ -13,9 +13,6 @@ mod context;
 mod creating;
 mod errors;
 pub(crate) mod frames;
-mod group;
-mod groups;
-mod growth;
 mod guard;
 mod handshake;
 pub(crate) mod kafka;
@@ -32,7 +29,9 @@ mod permissions;
 mod producer;
 mod refusal;
 mod renewal;
+mod scalable_watchers;
 mod schema;
+mod segments;
 mod sessions;
 mod slow_clients;
 #[cfg(test)]
@@ -42,5 +41,4 @@ mod values;
 mod writer;
 
 pub(crate) use connection::serve;
-pub(crate) use groups::Groups;
 pub(crate) use slow_clients::SlowClients;

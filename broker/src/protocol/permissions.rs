@@ -3,9 +3,8 @@
 use magnetar_proto::pulsar::{Command, api};
 
 use super::commands::Request;
-use super::names::topic_name;
 use super::refusal::Refusal;
-use super::{layouts, lookup, members};
+use super::{layouts, lookup, members, scalable_watchers};
 use crate::access::{Permission, Scope, Subscriptions};
 
 /// Names are cached and logged also for roles that may do nothing.
@@ -21,7 +20,7 @@ fn short(name: &str) -> Result<&str, Refusal> {
 impl Request {
     /// All of these. SEND, FLOW and ACK need none: they name a producer or consumer that was checked.
     pub(super) fn permissions(&self) -> Result<Vec<Permission>, Refusal> {
-        let topic = |name: &str| topic_name(short(name)?).map(Scope::Topic);
+        let topic = |name: &str| Ok::<_, Refusal>(Scope::Topic(short(name)?.parse()?));
         let namespace = |name: &str| Ok::<_, Refusal>(Scope::Namespace(short(name)?.parse()?));
         let consume = |name: &str, subscription: &str| {
             Ok::<_, Refusal>(Permission::Consume(
@@ -43,8 +42,7 @@ impl Request {
             Self::ScalableTopicLookup(command) => vec![Permission::Lookup(topic(&command.topic)?)],
             Self::GetTopicsOfNamespace(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             Self::WatchTopicList(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
-            // Refused to all.
-            Self::WatchScalableTopics(_) => Vec::new(),
+            Self::WatchScalableTopics(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             // About what this connection has opened.
             Self::CloseProducer(_)
             | Self::CloseConsumer(_)
@@ -55,7 +53,7 @@ impl Request {
             | Self::WatchTopicListClose(_)
             | Self::ScalableTopicClose(_)
             | Self::ScalableTopicUnsubscribe(_)
-            | Self::WatchScalableTopicsClose => Vec::new(),
+            | Self::WatchScalableTopicsClose(_) => Vec::new(),
         })
     }
 
@@ -73,6 +71,9 @@ impl Request {
             Self::Lookup(command) => lookup::lookup_response(command.request_id, Err(refusal), false).into(),
             Self::ScalableTopicLookup(command) => layouts::refused(command.session_id, refusal).into(),
             Self::ScalableTopicSubscribe(command) => members::refused(command.request_id, refusal).into(),
+            Self::WatchScalableTopics(command) => {
+                scalable_watchers::refused(command.watch_id, refusal).into()
+            }
             Self::GetSchema(command) => api::CommandGetSchemaResponse {
                 request_id: command.request_id,
                 error_code,

@@ -40,7 +40,10 @@ impl Context {
             return Err(transactions_are_off());
         }
         let name: TopicName = command.topic.parse()?;
-        let topic = self.service.topics.get_or_load_for(&name, true, Purpose::Publish).await?;
+        let topic = match self.service.topics.get_or_load_for(&name, true, Purpose::Publish).await {
+            Ok(topic) => topic,
+            Err(error) => return Err(self.unpublishable(&name, error).await),
+        };
         if let Some(first) = command.initial_subscription_name.as_ref().filter(|name| !name.is_empty())
             && !self.service.may_create_subscription(&name).await?
             && !topic.subscriptions().await?.contains(first)

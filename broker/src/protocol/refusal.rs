@@ -6,6 +6,7 @@ use magnetar_proto::pulsar::api::{self, ServerError};
 
 use crate::access::Denied;
 use crate::broker::ListError;
+use crate::broker::partitions::ChangeError;
 use crate::namespace::{LoadError, StoreError};
 use crate::topic::TopicError;
 
@@ -82,6 +83,18 @@ impl From<ListError> for Refusal {
         match error {
             ListError::Busy => Refusal::new(ServerError::TooManyRequests, error.to_string()),
             ListError::Store(error) => error.into(),
+        }
+    }
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Here(error) => error.into(),
+            ChangeError::Refused(ref answer) if matches!(answer.status, 405 | 412) => {
+                Refusal::not_allowed(error.to_string())
+            }
+            _ => Refusal::not_ready(error.to_string()),
         }
     }
 }

@@ -14,14 +14,14 @@ use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 use super::BrokerService;
 use super::ports::Port;
 use super::wrong_port::{self, Served, Spoken};
-use crate::protocol::{self, Groups, SlowClients};
+use crate::protocol::{self, SlowClients};
 
 /// After a failed accept, so that a lasting cause does not take a whole core.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What is spoken on the connections.
 pub(super) enum Front {
-    Binary(SlowClients, Arc<Groups>),
+    Binary(SlowClients),
     Http(Router),
     Kafka(Arc<protocol::kafka::Front>),
 }
@@ -166,9 +166,9 @@ impl Acceptor {
             link.admitted.give();
         }
         match &self.front {
-            Front::Binary(slow_clients, groups) => {
-                let (groups, service) = (Arc::clone(groups), Arc::clone(&self.service));
-                protocol::serve(slow_clients.clone(), groups, service, stream, link, deadline).await;
+            Front::Binary(slow_clients) => {
+                let service = Arc::clone(&self.service);
+                protocol::serve(slow_clients.clone(), service, stream, link, deadline).await;
             }
             Front::Kafka(front) => {
                 Box::pin(protocol::kafka::serve(Arc::clone(front), stream, link, deadline)).await

@@ -20,7 +20,7 @@ use super::loader::Loader;
 use super::ports::Ports;
 use super::{balancing, group_rates, idle};
 use crate::balance::{BrokerRecord, Listener};
-use crate::broker::{BrokerService, EntryStore, delete_unused, policy_store, unloaded};
+use crate::broker::{BrokerService, EntryStore, delete_unused, policy_store, scalable, unloaded};
 use crate::config::{BrokerConfig, Membership};
 use crate::managed_ledger::MlEnv;
 use crate::namespace::{
@@ -157,7 +157,8 @@ impl Broker {
         );
         let following = tokio::spawn(following);
         let (stop_accepting, connections, http_connections) = (Signal::new(), Gate::new(), Gate::new());
-        let binary = Front::Binary(Default::default(), Arc::default());
+        tokio::spawn(scalable::follow_records(Arc::clone(&service), stop_accepting.clone()));
+        let binary = Front::Binary(Default::default());
         let binary =
             Acceptor::new(&service, binary, &stop_accepting, &connections).run(ports.binary, ports.quic);
         let (served, stop, gate) = (Arc::clone(&service), stop_accepting.clone(), http_connections.clone());
@@ -178,6 +179,7 @@ impl Broker {
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(unloaded::look_after(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(scalable::look_after(Arc::clone(&service), stop_accepting.clone()));
         if let Some(cluster) = &service.cluster {
             // From here on others send clients here.
             let peers = Arc::new(service.peers.clone());

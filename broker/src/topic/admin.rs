@@ -358,6 +358,7 @@ impl Topic {
         ml.terminate().await.map_err(|error| TopicError::Persistence(error.to_string()))?;
         let last = ml.last_confirmed();
         self.base.terminated = true;
+        self.meter.set_terminated(true);
         self.publishing.send_away(&TopicError::Terminated);
         self.subscriptions.wake();
         Ok(last)

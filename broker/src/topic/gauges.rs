@@ -3,6 +3,7 @@
 //! A topic writes them when they change after a quiet time, and then not again for [`PERIOD`]. Meanwhile they are marked as
 //! stale, and a reader asks the topic. So a list wakes the active topics only.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub(super) struct Sample {
 /// What a topic shares with its handles.
 pub(super) struct Label {
     pub(super) name: Arc<str>,
+    /// Set before the termination is answered.
+    pub(super) is_terminated: AtomicBool,
     written: Mutex<Written>,
 }
 
@@ -60,7 +63,7 @@ struct Written {
 
 impl Label {
     pub(super) fn new(name: Arc<str>) -> Arc<Self> {
-        Arc::new(Label { name, written: Mutex::default() })
+        Arc::new(Label { name, is_terminated: AtomicBool::new(false), written: Mutex::default() })
     }
 
     /// The gauges, and whether they are stale.
@@ -91,6 +94,10 @@ pub(super) struct Meter {
 impl Meter {
     pub(super) fn new(label: Arc<Label>) -> Self {
         Meter { label, last: Sample::default(), due: None }
+    }
+
+    pub(super) fn set_terminated(&self, is_terminated: bool) {
+        self.label.is_terminated.store(is_terminated, Ordering::SeqCst);
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {

@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -58,6 +59,11 @@ impl Handle {
 
     pub(crate) async fn gauges(&self) -> Result<Gauges, TopicError> {
         self.look(|topic| Ok(topic.write_gauges(topic.meter.deadline()))).await
+    }
+
+    /// It takes no more messages. Does not wake it.
+    pub(crate) fn is_terminated(&self) -> bool {
+        self.label.is_terminated.load(Ordering::SeqCst)
     }
 
     /// The topic's task has ended, or is about to: load the topic anew.

@@ -30,11 +30,12 @@ mod policies;
 mod publishing;
 mod rates;
 mod request;
+mod segment;
 mod snapshot;
 mod stats;
 mod subscription;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod timeline;
 mod timer;
 pub(crate) mod timestamp;

@@ -145,6 +145,7 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
         loaded_ms: base.now_ms(),
         base,
     };
+    topic.meter.set_terminated(topic.base.terminated);
     topic.set_policies(policies);
     topic.recover(cursors, was_closed).await?;
     Box::pin(topic.recover_index()).await?;

@@ -64,6 +64,11 @@ fn segment(name: &str, values: &Values) -> Result<String> {
             let path = topic(value)?;
             path.split_once('/').map_or_else(String::new, |(_domain, rest)| rest.to_owned())
         }
+        "segment" => {
+            let name = value.parse::<TopicName>().ok().and_then(|name| Some((name.segment()?, name.whole())));
+            let (id, topic) = name.with_context(|| format!("'{value}' is no segment: `stats` names them"))?;
+            format!("{}/{}/segments/{id}", topic.namespace(), encode(topic.local()))
+        }
         "namespace" => namespace(value)?,
         "time:ago" => convert::time_ago(values)?.to_string(),
         "expireTime:seconds" => convert::seconds(value)?.to_string(),
@@ -79,7 +84,7 @@ fn topic(text: &str) -> Result<String> {
     let namespace = topic.namespace();
     Ok(format!(
         "{}/{}/{}/{}",
-        topic.domain().as_str(),
+        topic.scheme_in_paths(),
         namespace.tenant(),
         namespace.local(),
         encode(topic.local())

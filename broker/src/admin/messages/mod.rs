@@ -32,10 +32,13 @@ pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/messages", get(Consume, stream::messages))
 }
 
+/// For the topic's owner, as [`of_owner`].
+pub(super) fn pages() -> Routes {
+    Routes::new().route("/{tenant}/{namespace}/{topic}/messages/page", get(Consume, page::page))
+}
+
 pub(super) fn of_owner() -> Routes {
-    Routes::new()
-        .route("/{tenant}/{namespace}/{topic}/messages/page", get(Consume, page::page))
-        .route("/{tenant}/{namespace}/{topic}/messages/copy", post(Produce, copy::copy))
+    pages().route("/{tenant}/{namespace}/{topic}/messages/copy", post(Produce, copy::copy))
 }
 
 /// A caller who looks at messages, with one of its tenant's places for that.

@@ -74,9 +74,13 @@ async fn unserved(
         return Ok(Vec::new());
     }
     let mut found: HashMap<BundleRange, TopicName> = HashMap::new();
-    for name in service.metadata.children(&layout::managed_ledgers(namespace)).await? {
-        let topic = decode(&name).and_then(|local| format!("persistent://{namespace}/{local}").parse().ok());
-        let Some(topic): Option<TopicName> = topic else { continue };
+    let mut topics = service.store.scalable_topics(namespace).await?;
+    for scheme in layout::STORED_SCHEMES {
+        let names = service.metadata.children(&layout::managed_ledgers_of(namespace, scheme)).await?;
+        let parse = |name: &String| TopicName::of_scheme(scheme, namespace.clone(), &decode(name)?).ok();
+        topics.extend(names.iter().filter_map(parse));
+    }
+    for topic in topics {
         let range = bundles.of_hash(topic.bundle_hash());
         if !owned.contains(&format!("{namespace}/{range}")) {
             found.entry(range).or_insert(topic);
@@ -90,8 +94,8 @@ async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreEr
     if let Located::Ask { broker, authoritative: true } =
         service.ownership.locate(topic, Asked::default()).await?
     {
-        let (namespace, local) = (topic.namespace(), encode(topic.local()));
-        let path = format!("/lookup/v2/topic/persistent/{namespace}/{local}?authoritative=true");
+        let (scheme, namespace, local) = (topic.scheme(), topic.namespace(), encode(topic.local()));
+        let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative=true");
         if let Err(error) = service.peers.call(&broker, Method::GET, &path, "").await {
             tracing::debug!(%topic, %error, "have a bundle served");
         }

@@ -19,6 +19,7 @@ mod visit;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_common::layout;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::{Map, Value};
@@ -140,18 +141,22 @@ async fn look_through(service: &BrokerService, namespace: &NamespaceName) -> Res
     let Ok(Value::Object(shared)) = serde_json::to_value(shared) else { return Ok(()) };
     let own = namespaces::own_policies(service, namespace).await?;
     let default = TopicPolicies::new(&shared, &Map::new());
-    let mut pages = Pages::new(Arc::clone(&service.metadata), namespace.clone());
-    loop {
-        let began = service.clock.now();
-        let Some(topics) = pages.next().await? else { return Ok(()) };
-        for (topic, records) in topics {
-            if is_ours(service, &topic) {
-                let own = own.get(&topic.without_partition()).map(|own| TopicPolicies::new(&shared, own));
-                note(service, &topic, &records, own.as_ref().unwrap_or(&default), None).await;
+    for scheme in layout::STORED_SCHEMES {
+        let mut pages = Pages::new(Arc::clone(&service.metadata), namespace.clone(), scheme);
+        loop {
+            let began = service.clock.now();
+            let Some(topics) = pages.next().await? else { break };
+            for (topic, records) in topics {
+                if is_ours(service, &topic) {
+                    let own = own.get(&topic.whole()).map(|own| TopicPolicies::new(&shared, own));
+                    let policies = own.unwrap_or_else(|| default.clone()).of(&topic);
+                    note(service, &topic, &records, &policies, None).await;
+                }
             }
+            rest(service, began).await;
         }
-        rest(service, began).await;
     }
+    Ok(())
 }
 
 /// Owned, and not in memory.

@@ -32,10 +32,11 @@ impl TopicRecords {
     }
 }
 
-/// Reads through a namespace.
+/// Reads through a namespace's topics of one scheme.
 pub(super) struct Pages {
     metadata: SharedMetadata,
     namespace: NamespaceName,
+    scheme: &'static str,
     prefix: String,
     last: Option<String>,
     /// By their encoded names. `t-1` comes between `t` and the cursors of `t`, so a topic is not complete at once.
@@ -44,9 +45,9 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(metadata: SharedMetadata, namespace: NamespaceName) -> Self {
-        let prefix = format!("{}/", layout::managed_ledgers(&namespace));
-        Pages { metadata, namespace, prefix, last: None, begun: BTreeMap::new(), is_over: false }
+    pub(super) fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
+        let prefix = format!("{}/", layout::managed_ledgers_of(&namespace, scheme));
+        Pages { metadata, namespace, scheme, prefix, last: None, begun: BTreeMap::new(), is_over: false }
     }
 
     /// The topics that the next records complete; `None` after the last one.
@@ -76,7 +77,7 @@ impl Pages {
             }
             let (name, records) = first.remove_entry();
             let topic = decode(&name)
-                .and_then(|local| format!("persistent://{}/{local}", self.namespace).parse().ok());
+                .and_then(|local| TopicName::of_scheme(self.scheme, self.namespace.clone(), &local).ok());
             complete.extend(topic.map(|topic| (topic, records)));
         }
         Ok(Some(complete))
@@ -108,7 +109,8 @@ mod tests {
             }
         }
         put(layout::managed_ledger("a/bc/persistent/other")).await;
-        let mut pages = Pages::new(Arc::clone(&metadata), NamespaceName::new("a", "b").unwrap());
+        let mut pages =
+            Pages::new(Arc::clone(&metadata), NamespaceName::new("a", "b").unwrap(), "persistent");
         let mut found = BTreeMap::new();
         while let Some(topics) = pages.next().await.unwrap() {
             for (topic, records) in topics {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::net::Link;
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 use magnetar_proto::kafka::Code;
 
 use super::Front;
@@ -71,6 +71,9 @@ impl Context {
         match topic.map_err(|error| invalid(&error))? {
             topic if topic.domain() != Domain::Persistent => {
                 Err(invalid(&"a non-persistent topic has no offsets"))
+            }
+            topic if topic.form() != Form::Regular => {
+                Err(invalid(&"a scalable topic has no partitions and no offsets"))
             }
             topic if topic.partition().is_some() => {
                 Err(invalid(&"a name that ends in -partition-N is that of a partition"))

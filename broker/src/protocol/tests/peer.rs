@@ -10,16 +10,17 @@ use magnetar_common::Environment;
 use magnetar_common::clock::{ManualClock, SharedClock};
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
 use magnetar_common::net::{Link, Stream};
+use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
 use magnetar_proto::pulsar::{Command, api};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
 
-use crate::broker::BrokerService;
+use crate::broker::{BrokerService, scalable};
 use crate::config::BrokerConfig;
 use crate::namespace::{ClusterData, LoadTopic, Owner, Purpose, bootstrap};
-use crate::protocol::{Groups, SlowClients, serve};
+use crate::protocol::{SlowClients, serve};
 use crate::topic::{Handle, TopicError};
 
 /// Long enough for any machine; a test that waits for it has failed.
@@ -38,7 +39,6 @@ impl LoadTopic for NoTopics {
 pub(super) struct Bench {
     pub(super) service: Arc<BrokerService>,
     pub(super) clock: Arc<ManualClock>,
-    pub(super) groups: Arc<Groups>,
 }
 
 impl Bench {
@@ -55,7 +55,8 @@ impl Bench {
         let config = BrokerConfig::default();
         let service =
             Arc::new(BrokerService::alone(config, metadata, environment, advertised, Arc::new(NoTopics)));
-        Bench { service, clock, groups: Arc::default() }
+        tokio::spawn(scalable::follow_records(Arc::clone(&service), Signal::new()));
+        Bench { service, clock }
     }
 
     /// A connection on which nothing was said yet.
@@ -68,9 +69,8 @@ impl Bench {
         let (near, far) = tokio::io::duplex(64 * 1024);
         let (reader, writer) = tokio::io::split(near);
         let stream = Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "peer".into() };
-        let (groups, service) = (Arc::clone(&self.groups), Arc::clone(&self.service));
-        let served =
-            tokio::spawn(serve(slow_clients, groups, service, stream, Link::plain("peer"), Duration::MAX));
+        let service = Arc::clone(&self.service);
+        let served = tokio::spawn(serve(slow_clients, service, stream, Link::plain("peer"), Duration::MAX));
         Peer { socket: far, buffer: BytesMut::new(), served }
     }
 

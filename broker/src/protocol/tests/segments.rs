@@ -8,7 +8,9 @@ use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ScalableConsumerType, ServerError};
 
 use super::peer::{Bench, Peer};
+use crate::broker::scalable;
 use crate::namespace::PartitionedTopicMetadata;
+use crate::scalable::Step;
 
 async fn partitioned(bench: &Bench, topic: &str, partitions: u32) {
     let record = PartitionedTopicMetadata { partitions, ..Default::default() };
@@ -98,7 +100,7 @@ async fn what_has_no_layout_is_refused_and_the_connection_lives_on() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     let cases = [
-        ("topic://public/default/t", ServerError::NotAllowedError),
+        ("topic://no/where/t", ServerError::TopicNotFound),
         ("segment://public/default/t/0000-ffff-0", ServerError::NotAllowedError),
         ("non-persistent://public/default/t", ServerError::NotAllowedError),
         ("t-partition-0", ServerError::TopicNotFound),
@@ -117,26 +119,79 @@ async fn what_has_no_layout_is_refused_and_the_connection_lives_on() {
     peer.is_alive().await;
 }
 
-#[tokio::test]
-async fn topics_that_scale_themselves_are_refused_by_name() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
-    let topic = "topic://public/default/t";
-    peer.send(api::CommandLookupTopic { topic: topic.into(), request_id: 1, ..Default::default() }).await;
-    let Some(Command::LookupTopicResponse(lookup)) = peer.receive().await else { panic!("no response") };
-    assert_eq!(lookup.error(), ServerError::NotAllowedError);
-    assert!(lookup.message().contains("topic://"), "{}", lookup.message());
+/// As another broker's controller does it.
+async fn split(bench: &Bench, topic: &str, segment: u64) {
+    let (store, topic) = (&bench.service.store, topic.parse().expect("a topic name"));
+    let (mut record, version) = store.scalable(&topic).await.expect("read").expect("a record");
+    record.layout.apply(record.layout.plan(&[Step::Split(segment)]).expect("a change"), 7);
+    store.replace_scalable(&topic, &record, version).await.expect("written");
+}
 
+#[tokio::test]
+async fn a_scalable_topic_is_created_by_its_first_session_and_found_under_both_names() {
+    let bench = Bench::new().await;
+    partitioned(&bench, "p", 1).await;
+    let mut peer = bench.connect().await;
+    peer.send(open(1, "topic://public/default/p")).await;
+    assert_eq!(segments(&mut peer, 1).await, named(&["p-partition-0"]), "a regular topic stays one");
+    let topic = "topic://public/default/t";
+    peer.send(api::CommandScalableTopicLookup { create_if_missing: Some(false), ..open(2, topic) }).await;
+    assert_eq!(update(&mut peer).await.error(), ServerError::TopicNotFound);
+    peer.send(open(2, topic)).await;
+    assert_eq!(segments(&mut peer, 2).await, [""]);
+
+    split(&bench, "t", 0).await;
+    let told = update(&mut peer).await;
+    let dag = told.dag.as_ref().expect("a layout");
+    let shape = Vec::from_iter(
+        dag.segments.iter().map(|s| (s.state(), s.hash_end, &s.parent_ids[..], &s.child_ids[..])),
+    );
+    let (active, sealed) = (api::SegmentState::Active, api::SegmentState::Sealed);
+    let none = &[][..];
+    assert_eq!(
+        shape,
+        [(sealed, 0xffff, none, &[1, 2][..]), (active, 0x7fff, &[0], none), (active, 0xffff, &[0], none)]
+    );
+    peer.send(open(2, "t")).await;
+    assert_eq!(update(&mut peer).await, told);
+}
+
+#[tokio::test]
+async fn a_watcher_hears_of_the_scalable_topics_that_have_its_properties() {
+    let bench = Bench::new().await;
+    let name = |local: &str| format!("topic://public/default/{local}");
+    let create = async |local: &str, team: &str| {
+        let (topic, properties) =
+            (name(local).parse().expect("a topic name"), [("team".into(), team.into())]);
+        scalable::create(&bench.service, &topic, 1, properties.into()).await.expect("created");
+    };
+    let told = async |peer: &mut Peer| match peer.receive().await {
+        Some(Command::WatchScalableTopicsUpdate(update)) => update,
+        other => panic!("instead of a list: {other:?}"),
+    };
+    create("a", "x").await;
+    create("b", "y").await;
+    let mut peer = bench.connect().await;
+    let property_filters = vec![api::KeyValue { key: "team".into(), value: "x".into() }];
     let watch = api::CommandWatchScalableTopics {
-        watch_id: 2,
         namespace: "public/default".into(),
+        property_filters,
         ..Default::default()
     };
-    peer.send(watch).await;
-    let Some(Command::WatchScalableTopicsUpdate(refused)) = peer.receive().await else { panic!("no answer") };
-    assert_eq!((refused.watch_id, refused.error()), (2, ServerError::NotAllowedError));
-    peer.send(api::CommandWatchScalableTopicsClose { watch_id: 2 }).await;
-    peer.is_alive().await;
+    peer.send(watch.clone()).await;
+    assert_eq!(told(&mut peer).await.snapshot.expect("a list").topics, [name("a")]);
+    create("c", "y").await;
+    create("d", "x").await;
+    assert_eq!(told(&mut peer).await.diff.expect("a change").added, [name("d")]);
+    bench
+        .service
+        .metadata
+        .delete("/magnetar/scalable-topics/public/default/a", Expect::Any)
+        .await
+        .expect("deleted");
+    assert_eq!(told(&mut peer).await.diff.expect("a change").removed, [name("a")]);
+    peer.send(api::CommandWatchScalableTopics { namespace: "no/where".into(), ..watch }).await;
+    assert_eq!(told(&mut peer).await.error(), ServerError::TopicNotFound);
 }
 
 #[tokio::test]
@@ -220,7 +275,7 @@ async fn consumers_of_a_group_share_the_partitions() {
     one.send(api::CommandScalableTopicUnsubscribe { request_id: 9, consumer_id: 1 }).await;
     assert_eq!(one.receive().await, Some(api::CommandSuccess { request_id: 9, schema: None }.into()));
     let all_left = async {
-        while bench.groups.len() > 0 {
+        while !bench.service.scalable.groups.is_empty() {
             tokio::task::yield_now().await;
         }
     };
@@ -232,7 +287,7 @@ async fn members_that_cannot_be_are_refused_and_the_connection_lives_on() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     let cases = [
-        (subscribe(1, "topic://public/default/t", "a"), ServerError::NotAllowedError),
+        (subscribe(1, "topic://public/default/t", "a"), ServerError::TopicNotFound),
         (subscribe(2, "t", ""), ServerError::NotAllowedError),
         (subscribe(3, "t", &"a".repeat(1_025)), ServerError::NotAllowedError),
         (subscribe(4, "no/where/t", "a"), ServerError::TopicNotFound),

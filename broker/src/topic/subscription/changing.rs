@@ -12,11 +12,11 @@ use crate::topic::error::TopicError;
 use crate::topic::request::{Acked, PeekedEntry};
 
 impl Subscriptions {
-    fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
+    pub(super) fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
         self.by_name.get(name).ok_or_else(|| not_found(name))
     }
 
-    fn find_mut(&mut self, name: &str) -> Result<&mut Subscription, TopicError> {
+    pub(super) fn find_mut(&mut self, name: &str) -> Result<&mut Subscription, TopicError> {
         self.by_name.get_mut(name).ok_or_else(|| not_found(name))
     }
 

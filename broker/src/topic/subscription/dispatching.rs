@@ -7,7 +7,7 @@ use magnetar_proto::ids::Position;
 use super::dead_letter::Verdict;
 use super::state::{Subscription, tag};
 use super::{Context, Subscriptions, filter};
-use crate::dispatch::{ConsumerId, EntryInfo, Offer, STICKY_RANGE, Want};
+use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want};
 use crate::topic::client::{Addressee, Delivery};
 use crate::topic::compaction;
 use crate::topic::delivery::{Ahead, Entry, Runs, Source, Wanted, after, expired_before_ms};
@@ -323,7 +323,7 @@ impl Subscription {
             self.ack_entry(position, cx);
             return Outcome::Taken;
         }
-        let tag = tag(self.kind, &entry.summary);
+        let tag = tag(self.kind, self.key_shared.routing, &entry.summary);
         if self.dispatcher.tracks_entries()
             && cx.topic.policies.delayed_delivery
             && let Some(at) = entry.summary.deliver_at_time
@@ -371,7 +371,9 @@ impl Subscription {
     /// A reader, or the consumer of an exclusive subscription, may ask for the keys of some hashes alone.
     fn is_of_wanted_keys(&self, entry: &Entry) -> bool {
         let ranges = &self.key_shared.ranges;
-        let hash = || tag(SubscriptionType::KeyShared, &entry.summary).map(|hash| hash % STICKY_RANGE);
+        let hash = || {
+            tag(SubscriptionType::KeyShared, Routing::Sticky, &entry.summary).map(|hash| hash % STICKY_RANGE)
+        };
         let is_wanted = |hash| ranges.iter().any(|(start, end)| (*start..=*end).contains(&hash));
         ranges.is_empty() || hash().is_some_and(is_wanted)
     }

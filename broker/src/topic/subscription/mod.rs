@@ -7,6 +7,7 @@ mod dead_letter;
 mod delayed;
 mod dispatching;
 mod durability;
+mod ending;
 mod expiry;
 mod filter;
 mod seek;

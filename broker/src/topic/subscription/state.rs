@@ -15,7 +15,7 @@ use super::dispatching::REPLAY_PULL;
 use super::durability::Durability;
 use crate::cursor::Cursor;
 use crate::dispatch::{
-    Action, ActiveRule, ConsumerId, Dispatcher, KeyShared, Shared, SingleActive, key_hash,
+    Action, ActiveRule, ConsumerId, Dispatcher, KeyShared, Routing, Shared, SingleActive, key_hash,
 };
 use crate::managed_ledger::{LedgerList, MarkDelete};
 use crate::topic::base::Base;
@@ -90,11 +90,13 @@ pub(super) struct Subscription {
 }
 
 /// Which entries belong together for this subscription type; see `EntryInfo::tag`.
-pub(super) fn tag(kind: SubscriptionType, entry: &Summary) -> Option<u32> {
+pub(super) fn tag(kind: SubscriptionType, routing: Routing, entry: &Summary) -> Option<u32> {
     match kind {
         SubscriptionType::KeyShared => {
             Some(match entry.ordering_key.as_ref().or(entry.partition_key.as_ref()) {
                 Some(key) => key_hash(key),
+                // Producers batch them with the keys of the first bucket.
+                None if routing == Routing::Buckets => 0,
                 // Messages without a key spread over the consumers.
                 None => {
                     let producer = String::from_utf8_lossy(&entry.producer_name);

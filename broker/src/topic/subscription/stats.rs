@@ -142,7 +142,7 @@ fn subscription_stats(
                 let (slots, entries) = d.draining();
                 let mode = match d.routing() {
                     Routing::AutoSplit => "AUTO_SPLIT",
-                    Routing::Sticky => "STICKY",
+                    Routing::Sticky | Routing::Buckets => "STICKY",
                 };
                 (slots as u64, entries, Some(mode.to_owned()))
             }

@@ -14,6 +14,6 @@ mod producing;
 mod rates;
 mod shared;
 mod streaming;
-mod support;
+pub(crate) mod support;
 mod volatile;
 mod why;

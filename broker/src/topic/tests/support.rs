@@ -38,7 +38,7 @@ impl StoreElsewhere for Nowhere {
     }
 }
 
-pub(super) struct World {
+pub(crate) struct World {
     pub env: TopicEnv,
     pub clock: Arc<ManualClock>,
     bookies: Bookies,
@@ -46,7 +46,7 @@ pub(super) struct World {
 
 impl World {
     /// Time of the topics stands still until the test moves it; bookies and ledgers live in real time.
-    pub(super) async fn start() -> World {
+    pub(crate) async fn start() -> World {
         let bookies = Bookies::start(3).await;
         let metadata = bookies.metadata.clone();
         let ledgers = Client::new(metadata.clone(), Environment::system(), ClientConfig::default()).await;
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// Lets no bookie take entries, or all of them; returns when all have announced it.
-    pub(super) async fn set_read_only(&self, read_only: bool) {
+    pub(crate) async fn set_read_only(&self, read_only: bool) {
         self.bookies.running().for_each(|bookie| bookie.set_read_only(read_only));
         let metadata = &self.env.managed_ledgers.metadata;
         let announced = async || metadata.children(layout::BOOKIES_READ_ONLY).await.unwrap().len();
@@ -107,7 +107,7 @@ pub(super) async fn until<F: Future<Output = bool>>(what: &str, mut wanted: impl
 }
 
 /// One connection to one topic.
-pub(super) struct Peer {
+pub(crate) struct Peer {
     connection: InProcess,
     pub topic: Handle,
     pub id: ConnectionId,
@@ -162,7 +162,7 @@ impl Peer {
     }
 
     /// With producer 0.
-    pub(super) async fn producing(topic: &Handle) -> Peer {
+    pub(crate) async fn producing(topic: &Handle) -> Peer {
         let peer = Peer::new(topic);
         topic.add_producer(peer.add_producer(0)).await.unwrap();
         peer
@@ -232,7 +232,7 @@ impl Peer {
     }
 
     /// Publishes and waits for all receipts; answers the positions.
-    pub(super) async fn send_all<T: AsRef<str>>(
+    pub(crate) async fn send_all<T: AsRef<str>>(
         &mut self,
         texts: impl IntoIterator<Item = T>,
     ) -> Vec<Position> {

@@ -231,7 +231,7 @@ impl Upkeep {
     }
 
     /// Readers may yet come back for what was there when the topic was loaded.
-    fn waits_for_readers(&self, base: &Base) -> bool {
+    pub(super) fn waits_for_readers(&self, base: &Base) -> bool {
         let first = base.log.ledgers().iter().next().map(|(id, _)| id);
         base.now() < self.readers_back_at && first.is_some_and(|first| Some(first) <= self.found)
     }

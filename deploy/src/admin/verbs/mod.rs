@@ -9,6 +9,7 @@ mod namespaces;
 mod permissions;
 mod policies;
 mod resource_groups;
+mod scalable_topics;
 mod schemas;
 mod subscriptions;
 mod tenants;
@@ -35,12 +36,18 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
             policies::OTHERS,
             dead_letters::OF_NAMESPACES,
             permissions::OF_NAMESPACES,
+            scalable_topics::OF_NAMESPACES,
         ],
     ),
     (
         "topics",
         "Topics, their partitions and subscriptions",
         &[topics::VERBS, subscriptions::VERBS, dead_letters::OF_TOPICS, permissions::OF_TOPICS],
+    ),
+    (
+        "scalable-topics",
+        "Topics that split and merge their segments",
+        &[scalable_topics::VERBS, permissions::OF_SCALABLE_TOPICS],
     ),
     ("resourcegroups", "Rates that several namespaces share", &[resource_groups::VERBS]),
     ("schemas", "Schemas of topics", &[schemas::VERBS]),

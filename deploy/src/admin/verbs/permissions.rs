@@ -75,19 +75,27 @@ pub(super) const OF_NAMESPACES: &[Verb] = &[
     .body(mode),
 ];
 
-pub(super) const OF_TOPICS: &[Verb] = &[
-    get("permissions", "/{topic}/permissions", &[TOPIC], "Who may do what"),
-    post(
-        "grant-permission",
-        "/{topic}/permissions/{role}",
-        &[TOPIC, ROLE, ACTIONS],
-        "Say what a role may do with this topic",
-    )
-    .body(actions),
-    delete(
-        "revoke-permission",
-        "/{topic}/permissions/{role}",
-        &[TOPIC, ROLE],
-        "Take that from a role; its grants on the namespace stay",
-    ),
-];
+/// The verbs for topics whose paths begin so.
+macro_rules! of_topics {
+    ($path:literal) => {
+        &[
+            get("permissions", concat!($path, "/permissions"), &[TOPIC], "Who may do what"),
+            post(
+                "grant-permission",
+                concat!($path, "/permissions/{role}"),
+                &[TOPIC, ROLE, ACTIONS],
+                "Say what a role may do with this topic",
+            )
+            .body(actions),
+            delete(
+                "revoke-permission",
+                concat!($path, "/permissions/{role}"),
+                &[TOPIC, ROLE],
+                "Take that from a role; its grants on the namespace stay",
+            ),
+        ]
+    };
+}
+
+pub(super) const OF_TOPICS: &[Verb] = of_topics!("/{topic}");
+pub(super) const OF_SCALABLE_TOPICS: &[Verb] = of_topics!("/scalable/{topic:name}");

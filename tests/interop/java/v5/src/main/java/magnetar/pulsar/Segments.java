@@ -1,10 +1,8 @@
 package magnetar.pulsar;
 
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
-import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
@@ -15,7 +13,6 @@ import org.apache.pulsar.client.api.v5.CheckpointConsumer;
 import org.apache.pulsar.client.api.v5.Message;
 import org.apache.pulsar.client.api.v5.Producer;
 import org.apache.pulsar.client.api.v5.PulsarClient;
-import org.apache.pulsar.client.api.v5.PulsarClientException;
 import org.apache.pulsar.client.api.v5.QueueConsumer;
 import org.apache.pulsar.client.api.v5.StreamConsumer;
 import org.apache.pulsar.client.api.v5.config.SubscriptionInitialPosition;
@@ -59,7 +56,6 @@ public final class Segments {
         streamConsumersShareThePartitions();
         newPartitionsAreUsed();
         allGoOnAfterACrash();
-        whatScalesItselfIsRefused();
     }
 
     private String topic(String name, int partitions) throws Exception {
@@ -232,23 +228,6 @@ public final class Segments {
             }
             Check.equal("the queue after a crash", sent, queued);
             Check.equal("the stream after a crash", sent, streamed);
-        }
-    }
-
-    /** At once, and with the reason. */
-    private void whatScalesItselfIsRefused() throws Exception {
-        String topic = Broker.topic("v5").replace("persistent://", "topic://");
-        List<Exception> refusals = new ArrayList<>();
-        refusals.add(Check.fails("a producer", PulsarClientException.class, () -> producer(topic)));
-        refusals.add(Check.fails("a queue consumer", PulsarClientException.class, () -> queue(topic)));
-        refusals.add(Check.fails("a stream consumer", PulsarClientException.class, () -> stream(topic)));
-        refusals.add(Check.fails("a namespace's consumer", PulsarClientException.class, () -> client
-                .newQueueConsumer(Schema.string())
-                .namespace("public/default")
-                .subscriptionName("all")
-                .subscribe()));
-        for (Exception refusal : refusals) {
-            Check.that("it says why: " + refusal, refusal.getMessage().contains("topics that scale themselves"));
         }
     }
 }

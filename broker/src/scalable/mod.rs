@@ -1,0 +1,15 @@
+//! Scalable topics as values and machines: the graph of segments, its record, who reads which segment, and when to split or merge.
+//!
+//! `broker::scalable` acts on them. This module must never know of a store, a clock or another broker.
+
+mod group;
+mod layout;
+mod record;
+mod scaler;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use group::{Assignment, Group, Progress, Reading};
+pub(crate) use layout::{Change, Layout, Segment, Step};
+pub(crate) use record::{Properties, Record, Subscriptions};
+pub(crate) use scaler::Scaler;

@@ -1,0 +1,129 @@
+//! Scalable topics as an operator handles them.
+
+use anyhow::{Result, ensure};
+use magnetar_proto::pulsar::Command;
+use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_tests::http;
+use magnetar_tests::process::Standalone;
+use magnetar_tests::raw::Connection;
+use serde_json::{Value, json};
+
+use crate::cli::{admin, printed};
+
+fn shown(process: &Standalone, line: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&printed(process, &format!("--output json {line}"))?)?)
+}
+
+#[test]
+fn the_command_line_creates_changes_shows_and_deletes_and_all_outlives_a_kill() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut process = Standalone::start(dir.path())?;
+    for line in [
+        "namespaces set-retention public/default --size 1G --time 1d",
+        "scalable-topics create a --segments 2 --property team=x",
+        "scalable-topics create topic://public/default/b",
+        "scalable-topics create-subscription a -s s",
+        "scalable-topics split-segment a -s 0",
+        "scalable-topics merge-segments a --segment-id-1 3 --segment-id-2 1",
+        "scalable-topics rebucket-segment a -s 4 --bucket-count 2",
+        "scalable-topics set-auto-scale-policy a --max-segments 8 --split-bytes-rate-in 1M --merge-window 1h",
+    ] {
+        printed(&process, line)?;
+    }
+    let segment = "segment://public/default/a/0000-3fff-2";
+    let mut connection = Connection::connect(&process.broker_address())?;
+    connection.create_producer(1, segment)?;
+    connection.publish(1, 0, b"hello")?;
+    connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+    process.kill()?;
+    process.restart()?;
+
+    assert_eq!(
+        shown(&process, "scalable-topics list public/default -p team=x")?,
+        json!(["topic://public/default/a"])
+    );
+    assert_eq!(shown(&process, "topics list public/default")?, json!([]), "older clients see nothing of it");
+    let metadata = shown(&process, "scalable-topics get-metadata a")?;
+    let last = json!({
+        "segmentId": 5, "hashRange": {"start": 0x4000, "end": 0xffff}, "state": "ACTIVE", "parentIds": [4], "childIds": [],
+        "createdAtEpoch": 3, "sealedAtEpoch": -1, "legacyTopicName": null, "entryBucketSplits": [0x8000],
+    });
+    assert_eq!(
+        (&metadata["segments"]["5"], &metadata["autoScalePolicy"]["mergeWindowSeconds"]),
+        (&last, &json!(3600))
+    );
+    let backlog = || {
+        Ok::<_, anyhow::Error>(
+            shown(&process, "scalable-topics stats a")?["subscriptions"]["s"]["msgBacklog"].take(),
+        )
+    };
+    assert_eq!(backlog()?, 1);
+    ensure!(printed(&process, &format!("topics why {segment} s"))?.contains("consumer"));
+    ensure!(http::get(&format!("{}/console/topic?topic={segment}", process.http_url()))?.status == 200);
+    let browsed = format!("{}/admin/v2/segment/public/default/a%2F0000-3fff-2/messages", process.http_url());
+    ensure!(http::get(&browsed)?.body.contains("hello"));
+    printed(&process, "namespaces clear-backlog public/default")?;
+    assert_eq!(backlog()?, 0);
+    printed(&process, "scalable-topics seek a -s s --time 99y")?;
+    assert_eq!(
+        shown(&process, &format!("scalable-topics segment-stats {segment}"))?["subscriptions"]["s"]["msgBacklog"],
+        1
+    );
+    printed(&process, "scalable-topics delete-subscription a -s s")?;
+    assert_eq!(shown(&process, "scalable-topics stats a")?["subscriptions"], json!({}));
+
+    printed(&process, "scalable-topics delete a")?;
+    printed(&process, "scalable-topics create a")?;
+    assert_eq!(shown(&process, "scalable-topics get-metadata a")?["autoScalePolicy"], Value::Null);
+    printed(&process, "namespaces delete public/default --force")?;
+    printed(&process, "namespaces create public/default")?;
+    assert_eq!(shown(&process, "scalable-topics list public/default")?, json!([]));
+    Ok(())
+}
+
+#[test]
+fn what_cannot_be_done_is_refused_with_what_to_do() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let process = Standalone::start(dir.path())?;
+    for line in [
+        "scalable-topics create orders",
+        "topics create plain",
+        "namespaces set-max-topics-per-namespace public/default -c 3",
+    ] {
+        printed(&process, line)?;
+    }
+    let mut connection = Connection::connect(&process.broker_address())?;
+    connection.subscribe(1, "segment://public/default/orders/0000-ffff-0", "s", SubType::Exclusive)?;
+    for (line, told) in [
+        ("scalable-topics create orders", "exists already"),
+        ("scalable-topics create plain", "exists already"),
+        ("scalable-topics create t --segments 0", "1 to 1024 segments"),
+        ("scalable-topics create t-partition-0", "-partition-N"),
+        ("scalable-topics stats order", "orders"),
+        ("scalable-topics migrate missing", "does not exist"),
+        ("scalable-topics split-segment orders -s 7", "no segment 7"),
+        ("scalable-topics split-segment orders -s 0", "maxTopicsPerNamespace"),
+        ("scalable-topics delete orders", "--force"),
+        ("scalable-topics delete-subscription orders -s s", "--force"),
+        ("scalable-topics clear-backlog orders -s other", "other"),
+        (
+            "scalable-topics set-auto-scale-policy orders --min-segments 3 --max-segments 2",
+            "no more than maxSegments",
+        ),
+        ("topics create orders", "V5 client"),
+        ("topics create-partitioned-topic orders -p 1", "V5 client"),
+        ("topics delete orders", "V5 client"),
+    ] {
+        let said = String::from_utf8(admin(&process.http_url(), line)?.stderr)?;
+        ensure!(said.contains(told), "{line}: {said}");
+    }
+    printed(&process, "topics delete plain")?;
+    ensure!(
+        String::from_utf8(admin(&process.http_url(), "namespaces delete public/default")?.stderr)?
+            .contains("not empty")
+    );
+    for name in ["orders", "topic://public/default/orders", "segment://public/default/orders/0000-7fff-0"] {
+        ensure!(connection.create_producer(1, name).is_err(), "{name} takes no messages");
+    }
+    Ok(())
+}
