@@ -5,8 +5,9 @@
 //! measures a bookie, `-- peer` one beside Apache BookKeeper's, `-- cluster` many topics over two brokers, `-- fanout` what
 //! consumers cost, `-- ledger` the ledger client, `-- security` TLS, QUIC and noisy neighbours,
 //! `-- pulsar` a standalone beside Apache Pulsar's, `-- kafka` beside Apache Kafka, `-- topics` one with 100,000 topics,
-//! `-- sim` runs seeds of the simulation, `-- soak` watches a cluster for an hour. It must never link the servers it
-//! measures: they are processes. (The simulation is not measured, and links what it runs.)
+//! `-- scalable` runs the suite for scalable topics on either, `-- sim` runs seeds of the simulation, `-- soak` watches a cluster
+//! for an hour. It must never link the servers it measures: they are processes. (The simulation is not measured, and links what
+//! it runs.)
 
 mod bookie;
 mod cluster;
@@ -48,6 +49,7 @@ fn main() -> Result<()> {
         Some((command, rest)) if command == "ledger" => ledger::run(rest),
         Some((command, rest)) if command == "peer" => peer::run(rest),
         Some((command, rest)) if command == "pulsar" => pulsar::run(rest),
+        Some((command, rest)) if command == "scalable" => pulsar::scalable::run(rest),
         Some((command, rest)) if command == "topics" => topics::run(rest),
         Some((command, rest)) if command == "security" => security::run(rest),
         Some((command, rest)) if command == "sim" => sim::run(rest),
@@ -126,7 +128,7 @@ fn seconds_wanted(arguments: &[String]) -> Result<u64> {
         [] => Ok(LOAD_SECONDS),
         ["--seconds", number] => number.parse().context("--seconds takes a whole number"),
         _ => anyhow::bail!(
-            "usage: bench [--seconds N] | bench bookie | bench cluster | bench fanout | bench ledger | bench peer | bench pulsar | bench security | bench sim | bench soak | bench topics (each with --help)"
+            "usage: bench [--seconds N] | bench bookie | bench cluster | bench fanout | bench ledger | bench peer | bench pulsar | bench scalable | bench security | bench sim | bench soak | bench topics (each with --help)"
         ),
     }
 }

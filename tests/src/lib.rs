@@ -21,6 +21,7 @@ pub mod publisher;
 pub mod python;
 pub mod raw;
 pub mod role;
+pub mod scalable;
 pub mod secured;
 #[path = "../sim/mod.rs"]
 pub mod sim;

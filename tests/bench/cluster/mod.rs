@@ -104,15 +104,15 @@ fn loaded(cluster: &Cluster) -> Result<usize> {
 }
 
 /// What the processes cost now.
-struct Sample {
+pub(super) struct Sample {
     /// Of the brokers.
-    rss_mb: f64,
-    requests: f64,
-    db_mb: f64,
+    pub(super) rss_mb: f64,
+    pub(super) requests: f64,
+    pub(super) db_mb: f64,
 }
 
 impl Sample {
-    fn of(cluster: &Cluster) -> Result<Self> {
+    pub(super) fn of(cluster: &Cluster) -> Result<Self> {
         let mut rss_mb = 0.0;
         for broker in &cluster.brokers {
             rss_mb += usage::rss_mb(broker.role.pid())?;

@@ -25,6 +25,7 @@ pub(super) enum Program {
 
 pub(super) struct Contender {
     process: Running,
+    command: Command,
     /// The folder that it and its clients run in.
     pub(super) secrets: Secrets,
     /// The protocol, HTTP, TLS.
@@ -49,15 +50,36 @@ impl Contender {
                 command
             }
         };
-        let (log, clock) = (File::create(secrets.path("log"))?, SystemClock::default());
-        let mut process = Running(command.stdout(log.try_clone()?).stderr(log).spawn()?);
-        let namespace = format!("http://127.0.0.1:{http}/admin/v2/namespaces/public/default");
+        let log = File::create(secrets.path("log"))?;
+        let process = Running(command.stdout(log.try_clone()?).stderr(log).spawn()?);
+        let mut started = Self { process, command, secrets, ports, ready_in: Duration::ZERO };
+        started.ready_in = started.wait_until_ready()?;
+        Ok(started)
+    }
+
+    /// Gives how long that took.
+    fn wait_until_ready(&mut self) -> Result<Duration> {
+        let (namespace, clock) =
+            (format!("{}/admin/v2/namespaces/public/default", self.http_url()), SystemClock::default());
         while !http::get(&namespace).is_ok_and(|answer| answer.status == 200) {
-            let is_starting = process.0.try_wait()?.is_none() && clock.now() < START_MAX;
-            ensure!(is_starting, "{command:?} does not start:\n{}", fs::read_to_string(secrets.path("log"))?);
+            let is_starting = self.process.0.try_wait()?.is_none() && clock.now() < START_MAX;
+            let log = self.secrets.path("log");
+            ensure!(is_starting, "{:?} does not start:\n{}", self.command, fs::read_to_string(log)?);
             wait::pause(clock.now() / 50);
         }
-        Ok(Self { process, secrets, ports, ready_in: clock.now() })
+        Ok(clock.now())
+    }
+
+    /// SIGKILL, and a start over the same data.
+    pub(super) fn kill_and_restart(&mut self) -> Result<()> {
+        self.process.0.kill()?;
+        self.process.0.wait()?;
+        self.process = Running(self.command.spawn()?);
+        self.wait_until_ready().map(drop)
+    }
+
+    pub(super) fn http_url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.ports[1])
     }
 
     pub(super) fn pid(&self) -> u32 {

@@ -4,6 +4,7 @@ mod apache;
 mod contender;
 mod pulsar_perf;
 mod rows;
+pub(super) mod scalable;
 mod turn;
 
 use std::time::Duration;

@@ -3,6 +3,8 @@
 //! `tests/run` builds the Java programs in `interop/java` and names their directories in MAGNETAR_JAVA and MAGNETAR_JAVA_V5;
 //! without them the suites are skipped with a printed reason.
 
+mod scalable;
+
 use std::process::Command;
 
 use anyhow::{Context, Result};

@@ -102,7 +102,8 @@ final class Broker implements AutoCloseable {
         ask("DONE " + topic + " " + subscription);
     }
 
-    private static void ask(String what) throws Exception {
+    /** Returns when the harness has done it. */
+    static void ask(String what) throws Exception {
         System.out.println(what);
         System.out.flush();
         Check.equal("the harness's answer", "done", ANSWERS.readLine());

@@ -1,0 +1,56 @@
+//! Pulsar 5's own client on scalable topics. `bench scalable` runs the same subjects against Apache Pulsar, and longer ones.
+
+use anyhow::Result;
+use magnetar_tests::cluster::{Cluster, Layout};
+use magnetar_tests::{etcd, java, scalable};
+
+use crate::{HEAP, run_in};
+
+fn on_a_standalone(subjects: &[&str]) -> Result<()> {
+    run_in(java::command_v5(HEAP), "pulsar-client-v5", scalable::MAIN, subjects)
+}
+
+fn on_two_brokers(properties: &[&str], subjects: &[&str]) -> Result<()> {
+    let what = format!("interop java/pulsar-client-v5 on two brokers {}", subjects.join(" "));
+    let (etcd, mut machine) = match etcd::program().and_then(|etcd| Ok((etcd, java::command_v5(HEAP)?))) {
+        Ok(programs) => programs,
+        Err(reason) => {
+            println!("SKIPPED {what}: {reason}");
+            return Ok(());
+        }
+    };
+    machine.args(properties);
+    scalable::run(machine, &mut Cluster::start(etcd, &Layout::local(2))?, subjects, |_| Ok(()))?;
+    println!("RAN {what}");
+    Ok(())
+}
+
+#[test]
+fn subscriptions_and_checkpoints_lead_through_splits_and_merges() -> Result<()> {
+    on_a_standalone(&["late", "away", "resume", "seek", "lost_ack", "namespace", "dead_letters"])
+}
+
+#[test]
+fn more_stream_consumers_than_segments_all_get_a_share() -> Result<()> {
+    on_a_standalone(&["buckets", "crowd"])
+}
+
+#[test]
+fn two_hundred_changes_under_load_lose_repeat_and_reorder_nothing() -> Result<()> {
+    on_a_standalone(&["reshaping"])
+}
+
+#[test]
+fn regular_topics_migrate_under_their_clients_and_consumed_segments_leave() -> Result<()> {
+    on_two_brokers(&[], &["migrate_plain", "migrate_partitioned", "forgetting"])
+}
+
+#[test]
+fn changes_go_on_while_brokers_are_killed() -> Result<()> {
+    on_two_brokers(&["-Dmagnetar.changes=40", "-Dmagnetar.kills=2"], &["kills"])
+}
+
+#[test]
+fn a_hundredfold_load_spreads_over_both_brokers_and_comes_together_again() -> Result<()> {
+    on_two_brokers(&[], &["swell"])
+}
