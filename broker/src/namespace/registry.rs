@@ -45,8 +45,8 @@ struct Slots {
     /// No load begins any more.
     closed: bool,
     topics: HashMap<TopicName, Slot>,
-    /// Those of the topics that are segments, or were until the last [`TopicRegistry::loaded_segments`].
-    segments: HashSet<TopicName>,
+    /// Those of the loaded topics that are segments, and those that have closed since the last [`TopicRegistry::busy_segments`].
+    segments: Vec<Handle>,
     /// See [`TopicRegistry::take_departed`].
     departed: HashSet<TopicName>,
     /// Topics that are being deleted, with their policies and schemas; the signal is given at the end.
@@ -132,15 +132,11 @@ impl TopicRegistry {
         }
     }
 
-    /// The segments in memory, without a look at the other topics.
-    pub(crate) fn loaded_segments(&self) -> Vec<(TopicName, Handle)> {
-        let Slots { topics, segments, .. } = &mut *self.slots();
-        segments.retain(|segment| topics.contains_key(segment));
-        let loaded = |segment: &TopicName| match topics.get(segment)? {
-            Slot::Loaded(handle) if !handle.is_closed() => Some((segment.clone(), handle.clone())),
-            _ => None,
-        };
-        segments.iter().filter_map(loaded).collect()
+    /// The active segments in memory in which something has happened lately. Wakes none, and looks at no other topic.
+    pub(crate) fn busy_segments(&self, now: Duration) -> Vec<Handle> {
+        let segments = &mut self.slots().segments;
+        segments.retain(|segment| !segment.is_closed() && !segment.is_terminated());
+        segments.iter().filter(|segment| segment.last_gauges(now).1).cloned().collect()
     }
 
     /// Creates a plain topic, or a partition, whatever the policies say of first use; `Exists` if it is there.
@@ -506,7 +502,6 @@ impl TopicRegistry {
         }
         let loading = self.start_load(topic.clone(), purpose, previous);
         slots.topics.insert(topic.clone(), Slot::Loading(loading.clone()));
-        slots.segments.extend((topic.form() == Form::Segment).then(|| topic.clone()));
         Ok(loading)
     }
 
@@ -550,6 +545,7 @@ impl TopicRegistry {
         match result {
             Ok(handle) => {
                 slots.topics.insert(topic.clone(), Slot::Loaded(handle.clone()));
+                slots.segments.extend((topic.form() == Form::Segment).then(|| handle.clone()));
             }
             Err(error) => {
                 // The loader has logged it: without bookies or etcd it is the same for all topics.

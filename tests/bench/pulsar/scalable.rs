@@ -21,7 +21,7 @@ const SUBJECTS: &str = "late away resume seek lost_ack namespace dead_letters bu
 
 const OF_TWO_BROKERS: [&str; 3] = ["idle_regular", "idle_scalable", "swell_as_shipped"];
 
-/// For how long idle brokers are left to settle, and then watched.
+/// For how long idle brokers are watched, after twice as long to settle.
 const REST: Duration = Duration::from_secs(30);
 
 /// Each subject has a JVM of its own: one that has failed leaves its clients running.
@@ -76,7 +76,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
 fn at_rest(cluster: &Cluster) -> Result<()> {
     let cpu =
         || cluster.brokers.iter().map(|broker| usage::cpu_seconds(broker.role.pid())).sum::<Result<f64>>();
-    wait::pause(REST);
+    wait::pause(REST * 2);
     let (before, cpu_before) = (Sample::of(cluster)?, cpu()?);
     wait::pause(REST);
     let (after, seconds) = (Sample::of(cluster)?, REST.as_secs_f64());

@@ -187,7 +187,7 @@ async fn find_topics(service: &BrokerService) {
         if let Err(error) = read_new_bundles(service, &mut held).await {
             UNREVIEWED.failed(now, "their records", &error);
         }
-        let segments = service.topics.loaded_segments();
+        let segments = service.topics.busy_segments(now);
         stream::iter(segments)
             .for_each_concurrent(TOPICS_AT_A_TIME, |segment| tell_if_hot(service, segment))
             .await;
@@ -215,18 +215,13 @@ async fn read_new_bundles(
     Ok(())
 }
 
-/// A segment that is quiet is not woken.
-async fn tell_if_hot(service: &BrokerService, (name, segment): (TopicName, Handle)) {
-    let (_, is_active) = segment.last_gauges(service.clock.now());
-    if !is_active || segment.is_terminated() {
-        return;
-    }
-    let Ok((traffic, policy)) = segment.traffic().await else { return };
+async fn tell_if_hot(service: &BrokerService, segment: Handle) {
+    let (Ok(name), Ok((traffic, policy))) = (segment.name().parse(), segment.traffic().await) else { return };
     let policy = policy.unwrap_or_default();
     if policy.enabled
         && policy.heat(traffic) > 1.0
         && let Err(error) = request(service, &name, Request::Review).await
     {
-        tracing::debug!(segment = %name, %error, "tell the controller of a hot segment");
+        tracing::debug!(segment = segment.name(), %error, "tell the controller of a hot segment");
     }
 }
