@@ -53,6 +53,7 @@ mod tests {
         assert_eq!(owners(&buckets), [None; 3]);
         let [a, b] = [ConsumerId(1), ConsumerId(2)];
         assert_eq!([buckets.add(a, &THIRDS), buckets.add(b, &THIRDS)], [Ok(()); 2]);
+        assert_eq!([99, 100, 199, 200].map(|hash| buckets.slot(hash)), [0, 1, 1, 2]);
         assert_eq!(owners(&buckets), [a, a, b].map(Some));
         buckets.remove(a);
         assert_eq!(owners(&buckets), [Some(b); 3]);
