@@ -125,5 +125,7 @@ async fn delayed_messages_come_when_they_are_due_and_hold_up_nobody() {
     assert_eq!(shared.texts(1).await, ["soon"]);
     world.clock.advance(Duration::from_secs(10));
     assert_eq!(shared.texts(1).await, ["late"]);
-    assert!(world.clock.sleepers() <= 1, "no timer but that of the ledger's age");
+    // The last delivery may have made the gauges stale, which are written once more.
+    world.clock.advance(Duration::from_secs(10));
+    until("no timer but that of the ledger's age", async || world.clock.sleepers() <= 1).await;
 }
