@@ -103,7 +103,15 @@ impl Handle {
 
     /// No more entries; answers the last one. Durable before it returns.
     pub async fn terminate(&self) -> Result<Option<Position>, TopicError> {
-        self.run(|topic| topic.terminate().boxed()).await
+        self.run(|topic| {
+            async move {
+                let last = topic.terminate().await?;
+                topic.publishing.end();
+                Ok(last)
+            }
+            .boxed()
+        })
+        .await
     }
 
     /// Acknowledges everything for every subscription, durably, and lets go of all that is stored, whatever retention
@@ -351,7 +359,8 @@ impl Topic {
         Ok(())
     }
 
-    async fn terminate(&mut self) -> Result<Option<Position>, TopicError> {
+    /// Its producers are not told.
+    pub(super) async fn terminate(&mut self) -> Result<Option<Position>, TopicError> {
         self.base.log.stored()?;
         self.finish_appends().await;
         let ml = self.base.log.stored_mut()?;
@@ -359,7 +368,6 @@ impl Topic {
         let last = ml.last_confirmed();
         self.base.terminated = true;
         self.meter.set_terminated(true);
-        self.publishing.send_away(&TopicError::Terminated);
         self.subscriptions.wake();
         Ok(last)
     }

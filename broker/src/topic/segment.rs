@@ -12,7 +12,30 @@ use crate::policies::{AutoScale, Traffic};
 /// The first messages after a load are spread over at least this time: they are no rate yet.
 const RATE_MS_MIN: f64 = 10_000.0;
 
+/// For how long the producers of a sealed segment are left to close by themselves.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+
 impl Handle {
+    /// Terminates the topic, but lets its producers hear of that from the new layout. Java's client can drop a send without an
+    /// answer, and wait for it for ever, when it closes a producer that has just been sent away or refused.
+    pub(crate) async fn seal(&self) -> Result<(), TopicError> {
+        let handle = self.clone();
+        self.run(move |topic| {
+            async move {
+                topic.terminate().await?;
+                let clock = Arc::clone(&topic.base.env.environment.clock);
+                tokio::spawn(async move {
+                    clock.sleep(CLOSE_PATIENCE).await;
+                    // A topic that has closed has sent them away.
+                    let _ = handle.terminate().await;
+                });
+                Ok(())
+            }
+            .boxed()
+        })
+        .await
+    }
+
     /// With the policy that says how much is too much, if one is set.
     pub(crate) async fn traffic(&self) -> Result<(Traffic, Option<Arc<AutoScale>>), TopicError> {
         self.look(|topic| {

@@ -41,6 +41,11 @@ fn two_hundred_changes_under_load_lose_repeat_and_reorder_nothing() -> Result<()
 }
 
 #[test]
+fn a_producer_that_is_busy_at_each_change_gets_all_its_receipts() -> Result<()> {
+    on_a_standalone(&["bursts"])
+}
+
+#[test]
 fn regular_topics_migrate_under_their_clients_and_consumed_segments_leave() -> Result<()> {
     on_two_brokers(&[], &["migrate_plain", "migrate_partitioned", "forgetting"])
 }

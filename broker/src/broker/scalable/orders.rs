@@ -195,7 +195,7 @@ async fn open(
 }
 
 async fn seal(handle: &Handle) -> Result<Subscriptions, TopicError> {
-    handle.terminate().await?;
+    handle.seal().await?;
     let all = handle.stats().await?.subscriptions.into_iter();
     let durable = all.filter(|(name, stats)| stats.is_durable && !is_internal_cursor(name));
     Ok(durable.map(|(name, stats)| (name, stats.subscription_properties)).collect())

@@ -254,3 +254,18 @@ async fn a_settled_topic_needs_no_review_and_its_segments_never_expire_by_themse
         expiry(&topic.whole()).await.is_some() && expiry(&topic.with_segment(0, 0xffff, 0)).await.is_none()
     );
 }
+
+#[tokio::test]
+async fn the_producer_of_a_sealed_segment_is_left_to_close_and_sent_away_only_later() {
+    let world = world().await;
+    let broker = broker(&world);
+    let topic = scalable(&broker, "t").await;
+    let parent = broker.topics.get_or_load(&topic.with_segment(0, 0x7fff, 0), false).await.unwrap();
+    let mut producer = Peer::producing(&parent).await;
+    request(&broker, &topic, Request::Change(Step::Split(0))).await.unwrap();
+    producer.send("too late");
+    assert!(producer.pending().await.is_empty());
+    assert_whole(&broker, &topic).await;
+    world.clock.advance(Duration::from_secs(2));
+    assert!(matches!(producer.next().await, topic::Told::Detached { .. }));
+}

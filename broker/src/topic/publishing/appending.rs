@@ -146,7 +146,9 @@ impl Publishing {
         }
         let Checked { summary, batch, repeats } = match check(&publish, base) {
             Ok(checked) => checked,
-            // The client reacts by reconnecting (or gives up on a terminated topic), so nothing sent later overtakes it.
+            // The producer of a sealed segment keeps it, until it closes or is sent away.
+            Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
+            // The client reacts by reconnecting, so nothing sent later overtakes it.
             Err(error) => {
                 let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
                 return producer.client.refuse(publish.key.producer_id, last, &error);

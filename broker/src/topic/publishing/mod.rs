@@ -103,6 +103,11 @@ impl Publishing {
         self.take_clients(error).iter().for_each(|client| client.send_away(None));
     }
 
+    /// Tells producers that the topic is terminated. Until then what they send to a terminated topic gets no answer.
+    pub(super) fn end(&mut self) {
+        self.send_away(&TopicError::Terminated);
+    }
+
     /// Empties the room. Producers that wait for exclusive access are answered; the others are yet to be told.
     pub(super) fn take_clients(&mut self, error: &TopicError) -> Vec<Leaving> {
         self.producers.refuse_waiting(error);

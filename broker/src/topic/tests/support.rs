@@ -208,7 +208,7 @@ impl Peer {
     }
 
     /// Publishes by producer 0 without waiting; numbers count up from 0.
-    pub(super) fn send(&mut self, text: &str) {
+    pub(crate) fn send(&mut self, text: &str) {
         self.send_with(text, api::MessageMetadata::default());
     }
 
@@ -256,7 +256,7 @@ impl Peer {
         }
     }
 
-    pub(super) async fn next(&mut self) -> Told {
+    pub(crate) async fn next(&mut self) -> Told {
         if let Some(heard) = self.heard.pop_front() {
             return heard;
         }
@@ -288,7 +288,7 @@ impl Peer {
     }
 
     /// Everything the topic said up to now: a request to the actor passes through the mailbox first.
-    pub(super) async fn pending(&mut self) -> Vec<Told> {
+    pub(crate) async fn pending(&mut self) -> Vec<Told> {
         self.topic.subscriptions().await.unwrap();
         self.pending_now()
     }

@@ -6,6 +6,7 @@ import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.FutureTask;
 import magnetar.Check;
 import org.apache.pulsar.client.api.v5.Checkpoint;
 import org.apache.pulsar.client.api.v5.CheckpointConsumer;
@@ -72,6 +73,7 @@ public final class Scalable {
             case "dead_letters" -> deadLettersGoToAScalableTopic();
             case "seek" -> aSubscriptionSkipsAndGoesBack();
             case "lost_ack" -> aLostAcknowledgementAtTheEndOfASegmentHoldsNothingUp();
+            case "bursts" -> aProducerThatIsBusyAtEachChangeGetsAllItsReceipts();
             case "idle_regular" -> manyTopicsRest("persistent");
             case "idle_scalable" -> manyTopicsRest("topic");
             case "reshaping" -> new Reshaping(topic).nothingIsLostOrReordered();
@@ -256,6 +258,28 @@ public final class Scalable {
             topic.split();
             sent.send(producer, COUNT);
             received.check(sent.confirmed());
+        }
+    }
+
+    /** The client closes a segment's producer while another thread is sending with it. */
+    private void aProducerThatIsBusyAtEachChangeGetsAllItsReceipts() throws Exception {
+        try (Producer<String> producer = topic.producer()) {
+            for (int i = 0; i < Integer.getInteger("magnetar.changes", 200); i++) {
+                boolean splits = i % 2 == 0;
+                FutureTask<Void> change = new FutureTask<>(() -> {
+                    if (splits) {
+                        topic.split();
+                    } else {
+                        topic.merge();
+                    }
+                    return null;
+                });
+                Thread.ofPlatform().daemon().start(change);
+                do {
+                    sent.send(producer, 10 * COUNT);
+                } while (!change.isDone());
+                change.get();
+            }
         }
     }
 

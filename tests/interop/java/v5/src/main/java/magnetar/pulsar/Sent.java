@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.IntSupplier;
@@ -58,12 +59,12 @@ final class Sent {
     }
 
     /** Returns when all of them are confirmed. */
-    void send(Producer<String> producer, int messages) {
+    void send(Producer<String> producer, int messages) throws Exception {
         List<CompletableFuture<?>> receipts = new ArrayList<>();
         for (int i = 0; i < messages; i++) {
             receipts.add(sendAsync(producer));
         }
-        receipts.forEach(CompletableFuture::join);
+        CompletableFuture.allOf(receipts.toArray(CompletableFuture<?>[]::new)).get(Await.PATIENCE_SECONDS, TimeUnit.SECONDS);
     }
 
     private CompletableFuture<?> sendAsync(Producer<String> producer) {
