@@ -173,7 +173,7 @@ impl Context {
     fn consumed_topic(&self, consumer_id: u64) -> Option<Handle> {
         match self.sessions.find(Kind::Consumer, consumer_id) {
             Found::Ready(topic) => Some(topic),
-            Found::Creating | Found::Unknown => None,
+            Found::Creating | Found::Closed | Found::Unknown => None,
         }
     }
 }

@@ -143,6 +143,8 @@ impl Context {
             Found::Creating => {
                 return Err(format!("SEND before producer {} was answered", send.producer_id));
             }
+            // In Java's client a send can race the close, which then fails it. Without the connection others would send twice.
+            Found::Closed => return Ok(Send::Done),
             Found::Unknown => return Err(format!("SEND for unknown producer {}", send.producer_id)),
         };
         let refusal = if let Err(mismatch) = entry::verify_checksum(message) {

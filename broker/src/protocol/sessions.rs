@@ -5,7 +5,7 @@
 //! also after the topic closed it of its own accord: that is how messages still on their way to a closed producer are
 //! told apart from messages of a producer that never was.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use magnetar_common::shutdown::Signal;
@@ -16,6 +16,9 @@ use crate::topic::Handle;
 
 /// Producers plus consumers of one connection, pending ones included. A client has a few for each topic it uses.
 const SESSIONS_MAX: usize = 100_000;
+
+/// How many of the ids that its client closed a connection remembers.
+const CLOSED_MAX: usize = 256;
 
 /// Two spaces of ids: producer 0 and consumer 0 may coexist.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -36,6 +39,8 @@ struct Table {
     /// The connection is gone: nothing is created any more.
     ended: bool,
     sessions: HashMap<Key, Session>,
+    /// What was ready when the client closed it, oldest first.
+    closed: VecDeque<Key>,
 }
 
 #[derive(Default)]
@@ -55,6 +60,8 @@ struct Session {
 pub(super) enum Found {
     Ready(Handle),
     Creating,
+    /// By the client, not long ago.
+    Closed,
     Unknown,
 }
 
@@ -103,6 +110,7 @@ impl Sessions {
         if table.ended {
             cancelled.give();
         }
+        table.closed.retain(|closed| *closed != key);
         let session = table.sessions.entry(key).or_default();
         session.creating = Some(cancelled.clone());
         let previous = session.topic.clone();
@@ -142,8 +150,14 @@ impl Sessions {
         if let Some(creating) = session.creating.take() {
             creating.give();
         }
-        let topic = session.topic.take();
-        Some((session.take_turn(self, (kind, id)), topic))
+        let (turn, topic) = (session.take_turn(self, (kind, id)), session.topic.take());
+        if topic.is_some() {
+            if table.closed.len() == CLOSED_MAX {
+                table.closed.pop_front();
+            }
+            table.closed.push_back((kind, id));
+        }
+        Some((turn, topic))
     }
 
     /// Takes the turn of any other request for an id that is ready.
@@ -155,9 +169,11 @@ impl Sessions {
     }
 
     pub(super) fn find(&self, kind: Kind, id: u64) -> Found {
-        match self.table().sessions.get(&(kind, id)) {
+        let table = self.table();
+        match table.sessions.get(&(kind, id)) {
             Some(Session { creating: Some(_), .. }) => Found::Creating,
             Some(Session { topic: Some(topic), .. }) => Found::Ready(topic.clone()),
+            _ if table.closed.contains(&(kind, id)) => Found::Closed,
             _ => Found::Unknown,
         }
     }
@@ -305,6 +321,19 @@ mod tests {
         assert!(sessions.begin_creation(Kind::Producer, 7).is_ok(), "producers have ids of their own");
         sessions.not_created(&creation);
         assert!(matches!(sessions.find(Kind::Consumer, 7), Found::Unknown));
+    }
+
+    #[test]
+    fn only_the_latest_closed_ids_are_remembered() {
+        let sessions = sessions();
+        for id in 0..=CLOSED_MAX as u64 {
+            let creation = sessions.begin_creation(Kind::Producer, id).expect("a new id");
+            let (topic, _) = Handle::of_nobody("persistent://public/default/t");
+            assert!(sessions.created(&creation.id(), topic, Permit::default()));
+            drop(sessions.begin_close(Kind::Producer, id));
+        }
+        assert!(matches!(sessions.find(Kind::Producer, 0), Found::Unknown));
+        assert!(matches!(sessions.find(Kind::Producer, 1), Found::Closed));
     }
 
     #[test]

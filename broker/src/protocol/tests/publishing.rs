@@ -87,6 +87,18 @@ async fn a_send_for_an_unknown_or_pending_producer_breaks_the_protocol() {
 }
 
 #[tokio::test]
+async fn a_send_behind_the_close_of_its_producer_is_dropped_and_the_connection_stays() {
+    let context = with_producer().await;
+    drop(context.sessions.begin_close(Kind::Producer, 1));
+    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(Send::Done)));
+
+    let again = context.sessions.begin_creation(Kind::Producer, 1).expect("a free id");
+    context.sessions.not_created(&again);
+    assert!(context.check_send(&send(8), &message().freeze()).is_err(), "this one never was");
+    assert_eq!(sent(&context).await, []);
+}
+
+#[tokio::test]
 async fn large_messages_that_arrive_slowly_wait_for_each_other_and_hold_up_no_small_ones() {
     const LARGE: usize = 1 << 20;
     let bench = Bench::new().await;
