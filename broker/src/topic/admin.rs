@@ -366,13 +366,15 @@ impl Topic {
         let ml = self.base.log.stored_mut()?;
         ml.terminate().await.map_err(|error| TopicError::Persistence(error.to_string()))?;
         let last = ml.last_confirmed();
-        self.base.terminated = true;
+        if !std::mem::replace(&mut self.base.terminated, true) {
+            self.base.find_cut_off().await;
+        }
         self.meter.set_terminated(true);
         self.subscriptions.wake();
         Ok(last)
     }
 
-    /// Markers are passed over, and what compaction has taken out for those who read what it
+    /// Markers and messages that were cut off are passed over, and what compaction has taken out for those who read what it
     /// has left: a reader that waited for one would wait for ever.
     async fn last_message_id(&mut self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
         let finder = Finder::of(&self.base)?;
@@ -391,7 +393,7 @@ impl Topic {
                 at = None;
                 break;
             };
-            if entry.summary.marker_type.is_none() {
+            if entry.summary.marker_type.is_none() && self.base.cut_off.is_none_or(|first| position < first) {
                 if entry.summary.is_batch {
                     batch_index = entry.summary.num_messages as i32 - 1;
                 }

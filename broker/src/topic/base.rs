@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use magnetar_proto::ids::Position;
+
 use super::compaction::Compaction;
 use super::delivery::{Entries, Source, TailCache};
 use super::error::TopicError;
@@ -35,6 +37,8 @@ pub(super) struct Base {
     pub(super) due: Due,
     /// Nothing can be published any more.
     pub(super) terminated: bool,
+    /// From here to its end a terminated topic has only chunks of messages whose last chunk never came.
+    pub(super) cut_off: Option<Position>,
     /// Why the topic must end itself; its producers and consumers come back to a fresh one.
     pub(super) failed: Option<String>,
 }

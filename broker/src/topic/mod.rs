@@ -15,6 +15,7 @@ mod compaction;
 mod compression;
 mod contents;
 pub(crate) mod conversion;
+mod cut_off;
 mod delivery;
 mod departed;
 mod error;

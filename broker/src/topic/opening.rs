@@ -124,6 +124,7 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
         cache: TailCache::new(env.limits.tail_cache_bytes, Arc::clone(&env.tail_budget)),
         policies: TopicPolicies::default(),
         terminated: log.stored().is_ok_and(|ml| ml.terminated().is_some()),
+        cut_off: None,
         log,
         index: None,
         ages: Ages::default(),
@@ -149,6 +150,7 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
     topic.set_policies(policies);
     topic.recover(cursors, was_closed).await?;
     Box::pin(topic.recover_index()).await?;
+    Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);
     let handle = Handle::new(label, sender);
     ENDED.worked();

@@ -17,7 +17,7 @@ const USAGE: &str = "usage: bench scalable [--apache] [-DNAME=VALUE…] [SUBJECT
 Run it through tests/run, which builds the Java program. MAGNETAR_BIN names a binary other than the one beside the bench.";
 
 const SUBJECTS: &str = "late away resume seek lost_ack namespace dead_letters buckets crowd migrate_plain \
-                        migrate_partitioned migrate_queues forgetting delays bursts reshaping kills";
+                        migrate_partitioned migrate_queues forgetting delays bursts chunks reshaping kills";
 
 const OF_TWO_BROKERS: [&str; 3] = ["idle_regular", "idle_scalable", "swell_as_shipped"];
 

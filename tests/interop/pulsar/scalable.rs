@@ -46,6 +46,11 @@ fn a_producer_that_is_busy_at_each_change_gets_all_its_receipts() -> Result<()> 
 }
 
 #[test]
+fn a_message_in_chunks_that_a_change_cuts_off_holds_nothing_up() -> Result<()> {
+    on_a_standalone(&["chunks"])
+}
+
+#[test]
 fn regular_topics_migrate_under_their_clients_and_consumed_segments_leave() -> Result<()> {
     on_two_brokers(&[], &["migrate_plain", "migrate_partitioned", "forgetting"])
 }

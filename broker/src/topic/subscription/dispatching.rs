@@ -76,6 +76,7 @@ impl Subscription {
     /// Sends what can be sent, and at the rates of this subscription and of all together may be.
     fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
         (self.due, self.resumes_at) = (false, None);
+        self.pass_cut_off(cx);
         if self.consumers.is_empty() {
             self.is_blocked = true;
             return;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::Subscriptions;
 use super::state::Subscription;
+use super::{Context, Subscriptions};
 use crate::topic::base::Base;
 use crate::topic::error::TopicError;
 
@@ -44,5 +44,17 @@ impl Subscriptions {
             _ => false,
         };
         self.by_name.values().all(is_at_end)
+    }
+}
+
+impl Subscription {
+    /// Acknowledges the chunks that can never become a message.
+    pub(super) fn pass_cut_off(&mut self, cx: &Context<'_>) {
+        let Some(first) = cx.topic.cut_off else { return };
+        let list = cx.ledgers();
+        let backwards = std::iter::successors(list.last_confirmed(), |position| list.previous(*position));
+        for position in backwards.take_while(|position| *position >= first) {
+            self.ack_entry(position, cx);
+        }
     }
 }

@@ -1,5 +1,7 @@
 use std::sync::Arc;
 
+use magnetar_proto::pulsar::api;
+
 use super::support::*;
 use crate::topic::*;
 
@@ -182,4 +184,35 @@ async fn stats_have_the_names_that_tools_read() {
     assert_eq!((&internal["numberOfEntries"], &internal["state"]), (&2.into(), &"LedgerOpened".into()));
     assert_eq!(internal["lastConfirmedEntry"], got[1].position.to_string());
     assert_eq!(internal["cursors"]["s"]["markDeletePosition"], got[0].position.to_string());
+}
+
+#[tokio::test]
+async fn a_message_in_chunks_that_the_end_cuts_off_keeps_nobody_from_the_end() {
+    let chunk = |uuid: &str, id| api::MessageMetadata {
+        uuid: Some(uuid.into()),
+        chunk_id: Some(id),
+        num_chunks_from_msg: Some(3),
+        ..Default::default()
+    };
+    let world = World::start().await;
+    let mut topic = world.topic().await;
+    let mut producer = Peer::producing(&topic).await;
+    (0..3).for_each(|id| producer.send_with("whole", chunk("a", id)));
+    (0..2).for_each(|id| producer.send_with("cut off", chunk("b", id)));
+    let positions = producer.receipts(5).await;
+    let _keeps_all = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+    topic.seal().await.unwrap();
+
+    for (subscription, kind) in [("now", SubscriptionType::Exclusive), ("reloaded", SubscriptionType::Shared)]
+    {
+        let mut consumer = Peer::new(&topic);
+        consumer.join(0, subscription, kind, 10).await;
+        assert_eq!(consumer.texts(3).await, ["whole"; 3]);
+        let last = topic.last_message_id(consumer.consumer(0)).await.unwrap();
+        assert_eq!(last.position, Some(positions[2]));
+        assert!(!topic.is_drained(subscription).await.unwrap());
+        consumer.ack(0, &positions[..3]).await;
+        assert!(topic.is_drained(subscription).await.unwrap());
+        topic = world.reload(&topic).await;
+    }
 }

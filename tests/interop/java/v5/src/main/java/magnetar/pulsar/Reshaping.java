@@ -10,6 +10,8 @@ import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
 import magnetar.Check;
+import org.apache.pulsar.client.api.v5.config.BatchingPolicy;
+import org.apache.pulsar.client.api.v5.config.ChunkingPolicy;
 
 /** A topic is split and merged again and again under load, while consumers of every kind read it. */
 final class Reshaping {
@@ -28,7 +30,7 @@ final class Reshaping {
     }
 
     /** Checkpoint consumers hold nothing back: they need a retention. */
-    private void begin(boolean withCheckpoints) throws Exception {
+    private void subscribe(boolean withCheckpoints) throws Exception {
         topic.admin("PUT", topic.path(""), null);
         all.add(new Received("stream", true).by(topic.stream("one").subscribe()));
         all.add(new Received("two streams", true).by(topic.stream("two").subscribe()).by(topic.stream("two").subscribe()));
@@ -38,6 +40,10 @@ final class Reshaping {
             // Such a group is not told which segment came of which, and its broker cannot tell what it has read.
             all.add(new Received("checkpoint group", false).by(topic.checkpoint().consumerGroup("group").create()));
         }
+    }
+
+    private void begin(boolean withCheckpoints) throws Exception {
+        subscribe(withCheckpoints);
         sent.keepSending(topic.producer(), () -> RATE, false);
         sent.keepSending(topic.producer(), () -> RATE / 10, true);
     }
@@ -127,6 +133,15 @@ final class Reshaping {
         begin(true);
         reshape(CHANGES, KILLS);
         end(false);
+    }
+
+    /** Its first chunks stay in the sealed segment, and the client sends all of it again to the next. */
+    void aMessageInChunksThatIsCutOffHoldsNothingUp() throws Exception {
+        subscribe(true);
+        ChunkingPolicy tiny = ChunkingPolicy.builder().enabled(true).chunkSize(1).build();
+        sent.keepSending(topic.producers().batchingPolicy(BatchingPolicy.ofDisabled()).chunkingPolicy(tiny).create(), () -> RATE, true);
+        reshape(20, 0);
+        end(true);
     }
 
     void sealedSegmentsLeaveOnceTheyAreConsumed() throws Exception {

@@ -77,6 +77,7 @@ public final class Scalable {
             case "idle_regular" -> manyTopicsRest("persistent");
             case "idle_scalable" -> manyTopicsRest("topic");
             case "reshaping" -> new Reshaping(topic).nothingIsLostOrReordered();
+            case "chunks" -> new Reshaping(topic).aMessageInChunksThatIsCutOffHoldsNothingUp();
             case "kills" -> new Reshaping(topic).norWhenBrokersAreKilled();
             case "forgetting" -> new Reshaping(topic).sealedSegmentsLeaveOnceTheyAreConsumed();
             case "delays" -> new Reshaping(topic).printDelays();

@@ -15,6 +15,7 @@ import magnetar.Check;
 import org.apache.pulsar.client.api.v5.Checkpoint;
 import org.apache.pulsar.client.api.v5.CheckpointConsumerBuilder;
 import org.apache.pulsar.client.api.v5.Producer;
+import org.apache.pulsar.client.api.v5.ProducerBuilder;
 import org.apache.pulsar.client.api.v5.PulsarClient;
 import org.apache.pulsar.client.api.v5.QueueConsumerBuilder;
 import org.apache.pulsar.client.api.v5.StreamConsumerBuilder;
@@ -100,8 +101,12 @@ final class ScalableTopic {
         post("/merge/" + active.get(1) + "/" + active.get(0));
     }
 
+    ProducerBuilder<String> producers() {
+        return client.newProducer(Schema.string()).topic(name).blockIfQueueFull(true);
+    }
+
     Producer<String> producer() throws Exception {
-        return client.newProducer(Schema.string()).topic(name).blockIfQueueFull(true).create();
+        return producers().create();
     }
 
     StreamConsumerBuilder<String> stream(String subscription) {
