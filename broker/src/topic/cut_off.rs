@@ -32,10 +32,8 @@ async fn first_cut_off(base: &mut Base) -> Result<Option<Position>, TopicError> 
     let last = list.last_confirmed().filter(|last| list.holds(*last));
     let mut first = None;
     for position in std::iter::successors(last, |position| list.previous(*position)).take(CHUNKS_MAX) {
-        let entry = finder.read_at_or_after(position).await?;
-        if !entry
-            .is_some_and(|entry| entry.summary.chunk.as_ref().is_some_and(|chunk| chunk.id + 1 < chunk.total))
-        {
+        let Some(entry) = finder.read_at_or_after(position).await? else { break };
+        if entry.summary.chunk.as_ref().is_none_or(|chunk| chunk.id + 1 >= chunk.total) {
             break;
         }
         first = Some(position);
