@@ -1,4 +1,4 @@
-//! Kafka's groups that have offsets in a topic, with their lag.
+//! Kafka's groups that have offsets in a topic, with their lag; and the call by which brokers purge groups and offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,29 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Params, Topic};
-use super::routes::Need::Lookup;
-use super::routes::get;
+use super::extract::{Body, Params, Topic};
+use super::routes::Need::{Broker, Lookup};
+use super::routes::{get, post};
 use super::targets::{self, Call, TOPICS_AT_A_TIME};
 use super::{Routes, Service};
 use crate::access::Caller;
 use crate::broker::BrokerService;
-use crate::broker::kafka::Described;
+use crate::broker::kafka::{Described, PurgeRequest};
 use crate::broker::peers::topic_path;
 use crate::groups::{Committed, Description, GroupName, Partition};
 use crate::topic::{IndexStats, Why};
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/kafkaGroups", get(Lookup, list))
+}
+
+pub(super) fn of_brokers() -> Routes {
+    Routes::new().route("/kafka/purge", post(Broker, purge))
+}
+
+async fn purge(service: Service, body: Body) -> AdminResult<StatusCode> {
+    service.serve_purge(&body.json::<PurgeRequest>()?).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

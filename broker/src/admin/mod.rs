@@ -134,6 +134,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(failure_domains::routes())
         .merge(tenants::routes())
         .merge(bundles::routes())
+        .merge(kafka_groups::of_brokers())
         .merge(namespaces::routes())
         .merge(bookie_affinity::routes())
         .merge(anti_affinity::routes())

@@ -112,7 +112,7 @@ impl Member {
             + self.protocols.iter().map(|(name, metadata)| 64 + name.len() + metadata.len()).sum::<usize>()
     }
 
-    fn refuse(&mut self, code: Code, out: &mut Outbox) {
+    pub(super) fn refuse(&mut self, code: Code, out: &mut Outbox) {
         self.joining.take().into_iter().for_each(|reply| out.answer(reply, Err(code)));
         self.syncing.take().into_iter().for_each(|reply| out.answer(reply, Err(code)));
     }

@@ -4,7 +4,8 @@
 //! topic closes; whatever waits is then told to look for the coordinator again.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
@@ -17,6 +18,7 @@ use super::classic::{Join, Joined, SyncRequest, Synced};
 use super::consumer::{Beat, Subscription, Told};
 use super::group::{Committed, Description, Partition, Who};
 use super::outbox::{Answer, Reply};
+use super::purge::{LastPurge, Purge};
 use super::table::Table;
 use super::{GroupName, SHARDS, records};
 use crate::topic::{
@@ -53,6 +55,7 @@ impl Coordinators {
         slot.take_if(|known| known.requests.is_closed());
         let start = || {
             let ((requests, requested), loaded) = (mpsc::channel(WAITING_MAX), Signal::new());
+            let seen = LastPurge { count: 0, at: clock.now() };
             let (opening, clock, done) = (open(), clock.clone(), loaded.clone());
             tokio::spawn(async move {
                 let ended = async {
@@ -63,9 +66,11 @@ impl Coordinators {
                 }
                 done.give();
             });
-            Coordinator { requests, loaded }
+            Coordinator { requests, loaded, last_purge: Arc::new(Mutex::new(seen)), seen }
         };
-        slot.get_or_insert_with(start).clone()
+        let running = slot.get_or_insert_with(start);
+        let seen = *running.last_purge.lock().unwrap_or_else(PoisonError::into_inner);
+        Coordinator { seen, ..running.clone() }
     }
 
     /// Those that serve.
@@ -79,14 +84,34 @@ impl Coordinators {
     }
 }
 
-/// The way to a coordinator. Cheap to clone.
+/// A handle to a coordinator. Each request obtains its own handle, and is validated after that. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Coordinator {
     requests: mpsc::Sender<Request>,
     loaded: Signal,
+    last_purge: Arc<Mutex<LastPurge>>,
+    /// The value of `last_purge` when this handle was obtained.
+    seen: LastPurge,
 }
 
 impl Coordinator {
+    /// Metadata that was read up to this time must not validate a request: its topic or namespace may have been purged since.
+    pub(crate) fn purged_at(&self) -> Duration {
+        self.seen.at
+    }
+
+    /// Returns when the removal is durable. Idempotent.
+    pub(crate) async fn purge(&self, purge: Purge) -> Result<(), Code> {
+        let last_purge = Arc::clone(&self.last_purge);
+        self.call(move |table| {
+            table.purge(purge);
+            *last_purge.lock().unwrap_or_else(PoisonError::into_inner) =
+                LastPurge { count: table.purges.count(), at: table.out.now };
+            Ok(())
+        })
+        .await
+    }
+
     /// Resolves when it serves, or has ended.
     pub(crate) async fn loaded(&self) {
         self.loaded.given().await;
@@ -115,7 +140,12 @@ impl Coordinator {
 
     /// Waits for the other members.
     pub(crate) async fn join(&self, name: GroupName, join: Join) -> Result<Joined, Code> {
-        self.ask(move |table, reply| table.join(&name, join, reply)).await
+        let seen = self.seen.count;
+        self.ask(move |table, reply| match table.purges.check(seen, &name, [].iter()) {
+            Ok(()) => table.join(&name, join, reply),
+            Err(code) => table.out.answer(reply, Err(code)),
+        })
+        .await
     }
 
     /// Waits for the leader.
@@ -143,7 +173,12 @@ impl Coordinator {
     }
 
     pub(crate) async fn consumer_heartbeat(&self, name: GroupName, beat: Beat) -> Result<Told, Code> {
-        self.call(move |table| table.consumer_heartbeat(&name, beat)).await
+        let seen = self.seen.count;
+        self.call(move |table| {
+            table.purges.check(seen, &name, [].iter())?;
+            table.consumer_heartbeat(&name, beat)
+        })
+        .await
     }
 
     pub(crate) async fn commit(
@@ -152,7 +187,12 @@ impl Coordinator {
         who: Who,
         offsets: Vec<(Partition, Committed)>,
     ) -> Result<(), Code> {
-        self.call(move |table| table.commit(&name, &who, offsets)).await
+        let seen = self.seen.count;
+        self.call(move |table| {
+            table.purges.check(seen, &name, offsets.iter().map(|((topic, _), _)| topic))?;
+            table.commit(&name, &who, offsets)
+        })
+        .await
     }
 
     /// None of a group that is not there.

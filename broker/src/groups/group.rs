@@ -157,13 +157,25 @@ impl Group {
         }
     }
 
-    /// Deletes the offsets that are too old, or all of them.
-    pub(super) fn expire(&mut self, name: &GroupName, all: bool, out: &mut Outbox) {
+    /// Deletes the offsets that are too old.
+    pub(super) fn expire(&mut self, name: &GroupName, out: &mut Outbox) {
         let Some(since_ms) = self.empty_since_ms else { return };
-        let is_old =
-            |committed: &Committed| all || since_ms.max(committed.at_ms) + OFFSETS_KEPT_MS <= out.now_ms;
-        let old = self.offsets.iter().filter(|(_, committed)| is_old(committed));
-        for partition in Vec::from_iter(old.map(|(partition, _)| partition.clone())) {
+        let now_ms = out.now_ms;
+        self.delete_offsets(
+            name,
+            |_, committed| since_ms.max(committed.at_ms) + OFFSETS_KEPT_MS <= now_ms,
+            out,
+        );
+    }
+
+    pub(super) fn delete_offsets(
+        &mut self,
+        name: &GroupName,
+        is_selected: impl Fn(&Partition, &Committed) -> bool,
+        out: &mut Outbox,
+    ) {
+        let selected = self.offsets.iter().filter(|(partition, committed)| is_selected(partition, committed));
+        for partition in Vec::from_iter(selected.map(|(partition, _)| partition.clone())) {
             self.store_offset(name, partition, None, out);
         }
     }

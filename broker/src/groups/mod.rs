@@ -9,6 +9,7 @@ mod consumer;
 mod coordinator;
 mod group;
 mod outbox;
+mod purge;
 mod records;
 mod table;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub(crate) use classic::{Join, Joined, SyncRequest};
 pub(crate) use consumer::{Beat, Subscription};
 pub(crate) use coordinator::{Coordinator, Coordinators};
 pub(crate) use group::{Committed, Description, MemberDescription, Partition, Who};
+pub(crate) use purge::Purge;
 
 /// Partitions of the topic with the groups. It decides where each group is stored, so it can never change.
 pub(crate) const SHARDS: u32 = 16;

@@ -11,6 +11,7 @@ use super::classic::{Join, Joined, SyncRequest, Synced};
 use super::consumer::{Beat, Told};
 use super::group::{Committed, Group, Partition, Who};
 use super::outbox::{Outbox, Reply};
+use super::purge::{History, Purge};
 use super::records::{self, Stored};
 
 /// Memory for the groups of one namespace at one coordinator. Beyond it none of them takes a new member or partition.
@@ -25,6 +26,7 @@ pub(super) struct Table {
     /// Nothing is due before.
     pub(super) deadline: Duration,
     sweep_at: Duration,
+    pub(super) purges: History,
     pub(super) out: Outbox,
 }
 
@@ -36,6 +38,7 @@ impl Table {
             bytes: HashMap::new(),
             deadline: now,
             sweep_at: now + SWEEP_EVERY,
+            purges: History::default(),
             out: Outbox::default(),
         }
     }
@@ -157,11 +160,37 @@ impl Table {
         if !self.groups.get(name).ok_or(Code::GroupIdNotFound)?.is_empty() {
             return Err(Code::NonEmptyGroup);
         }
-        let mut group = self.groups.remove(name).expect("it was found");
-        group.expire(name, true, &mut self.out);
+        self.remove(name);
+        Ok(())
+    }
+
+    /// Deletes a group with its members and offsets.
+    fn remove(&mut self, name: &GroupName) {
+        let Some(mut group) = self.groups.remove(name) else { return };
+        group
+            .classic
+            .members
+            .values_mut()
+            .for_each(|member| member.refuse(Code::UnknownMemberId, &mut self.out));
+        group.delete_offsets(name, |_, _| true, &mut self.out);
         self.out.records.push((records::group_key(name), None));
         self.bytes.entry(name.namespace.clone()).and_modify(|total| *total -= group.charged_bytes);
-        Ok(())
+    }
+
+    pub(super) fn purge(&mut self, purge: Purge) {
+        let affected = self.groups.iter().filter(|(name, group)| {
+            purge.covers_group(name) || group.offsets().keys().any(|(topic, _)| purge.covers_topic(topic))
+        });
+        for name in Vec::from_iter(affected.map(|(name, _)| name.clone())) {
+            if purge.covers_group(&name) {
+                self.remove(&name);
+            } else {
+                self.change(&name, |group, out| {
+                    group.delete_offsets(&name, |(topic, _), _| purge.covers_topic(topic), out);
+                });
+            }
+        }
+        self.purges.push(purge);
     }
 
     pub(super) fn on_timer(&mut self) {
@@ -176,7 +205,7 @@ impl Table {
                 let was_empty = group.is_empty();
                 group.on_timer(out);
                 if sweeps {
-                    group.expire(&name, false, out);
+                    group.expire(&name, out);
                 }
                 sweeps && was_empty && is_unused(group)
             });

@@ -214,6 +214,43 @@ fn one_namespace_cannot_take_the_memory_of_others() {
 }
 
 #[test]
+fn a_purged_namespace_loses_its_groups_and_other_groups_lose_their_offsets_on_its_topics() {
+    let mut world = World::stable(None);
+    world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+    let other = GroupName::parse("shop/eu/g").unwrap();
+    let kept = (("shop/eu/t".parse().unwrap(), 0), offset(0, 9, 0).1);
+    world.table.commit(&other, &who("", -1), vec![offset(0, 6, 0), kept.clone()]).unwrap();
+    let mut waiting = world.join_as("c", None);
+    world.table.purge(Purge::Namespace(world.name.namespace.clone()));
+    world.store();
+    assert_eq!(waiting.try_recv().unwrap(), Err(Code::UnknownMemberId));
+    for _ in 0..2 {
+        assert_eq!(world.heartbeat("a", 1), Err(Code::UnknownMemberId));
+        assert_eq!(Vec::from_iter(world.table.groups.keys()), [&other]);
+        assert_eq!(*world.table.groups[&other].offsets(), [kept.clone()].into());
+        world.fail_over();
+    }
+}
+
+#[test]
+fn a_purged_topic_loses_its_offsets_and_a_commit_that_the_purge_overtook_is_rejected() {
+    let mut world = World::stable(None);
+    let ((topic, _), committed) = offset(0, 5, 0);
+    let kept = (("u".parse().unwrap(), 0), committed);
+    let offsets = vec![offset(0, 5, 0), offset(1, 5, 0), kept.clone()];
+    world.table.commit(&world.name, &who("a", 1), offsets).unwrap();
+    world.table.purge(Purge::Topic(topic.clone()));
+    let check = |seen, topic| world.table.purges.check(seen, &world.name, [topic].into_iter());
+    assert_eq!(
+        [check(0, &topic), check(0, &kept.0.0), check(1, &topic)],
+        [Err(Code::CoordinatorLoadInProgress), Ok(()), Ok(())]
+    );
+    world.fail_over();
+    assert_eq!(world.heartbeat("a", 1), Ok(()));
+    assert_eq!(*world.table.groups[&world.name].offsets(), [kept].into());
+}
+
+#[test]
 fn a_partition_has_one_owner_at_a_time() {
     let mut world = World::new();
     assert_eq!(world.beat("a", 0, &[]), Ok((1, Some(vec![0, 1]))));

@@ -9,12 +9,12 @@ use magnetar_proto::kafka::Code;
 use serde_json::{Map, json};
 
 use crate::broker::BrokerService;
-use crate::groups::{Coordinator, SHARDS};
+use crate::groups::{Coordinator, Purge, SHARDS};
 use crate::namespace::{Owner, Policies, Purpose, StoreError, TenantInfo};
 use crate::topic::InProcess;
 
-/// A request waits so long for a coordinator to read its groups.
-const LOAD_PATIENCE: Duration = Duration::from_secs(5);
+/// A request waits this long for a coordinator to read its groups.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the next coordinator reads beside the compacted groups and the ledger in use.
 const COMPACTED_AFTER_BYTES: u64 = 4 << 20;
@@ -24,7 +24,7 @@ pub(crate) fn groups_namespace() -> NamespaceName {
     NamespaceName::new("pulsar", "kafka").expect("a valid name")
 }
 
-fn groups_topic() -> TopicName {
+pub(super) fn groups_topic() -> TopicName {
     TopicName::new(Domain::Persistent, groups_namespace(), "__consumer_offsets").expect("a valid name")
 }
 
@@ -73,8 +73,35 @@ impl BrokerService {
             Ok(InProcess::new(loaded.map_err(|error| error.to_string())?, service.connections.next_id()))
         };
         let coordinator = self.kafka.coordinators.get_or_start(shard, &self.clock, open);
-        let loaded = tokio::time::timeout(LOAD_PATIENCE, coordinator.loaded()).await;
+        let loaded = tokio::time::timeout(LOAD_TIMEOUT, coordinator.loaded()).await;
         loaded.map(|()| coordinator).map_err(|_| Code::CoordinatorLoadInProgress)
+    }
+
+    /// Durably deletes every group of the namespace, with or without members, and the offsets that other groups have on its topics.
+    ///
+    /// The caller marks the namespace as deleted first, so that clients cannot store anything new. Idempotent. Fails unless every
+    /// coordinator of the cluster has confirmed.
+    #[expect(dead_code, reason = "the deletion of namespaces does not call it yet")]
+    pub(crate) async fn forget_kafka_groups(
+        self: &Arc<Self>,
+        namespace: &NamespaceName,
+    ) -> Result<(), StoreError> {
+        if *namespace == groups_namespace() {
+            return Ok(());
+        }
+        self.purge_everywhere(&Purge::Namespace(namespace.clone())).await
+    }
+
+    /// Durably deletes every group's offsets on all partitions of the topic.
+    ///
+    /// The caller deletes the topic or marks it as deleted first, so that clients cannot commit again. Idempotent. Fails unless
+    /// every coordinator of the cluster has confirmed.
+    #[expect(dead_code, reason = "the deletion of topics does not call it yet")]
+    pub(crate) async fn forget_kafka_offsets(self: &Arc<Self>, topic: &TopicName) -> Result<(), StoreError> {
+        if *topic.namespace() == groups_namespace() || topic.domain() != Domain::Persistent {
+            return Ok(());
+        }
+        self.purge_everywhere(&Purge::Topic(topic.whole())).await
     }
 
     /// This broker's coordinators that may have groups, and the brokers with the others.

@@ -2,9 +2,11 @@
 
 mod catalog;
 mod coordination;
+mod purge;
 
 pub(crate) use catalog::{Described, OWN_PROPERTY};
 pub(crate) use coordination::{groups_namespace, shard_topic};
+pub(crate) use purge::PurgeRequest;
 
 use crate::groups::Coordinators;
 
@@ -12,5 +14,6 @@ use crate::groups::Coordinators;
 #[derive(Default)]
 pub(crate) struct Kafka {
     catalog: catalog::Catalog,
+    live_namespaces: purge::LiveNamespaces,
     pub(crate) coordinators: Coordinators,
 }

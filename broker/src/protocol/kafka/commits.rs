@@ -20,7 +20,7 @@ use magnetar_proto::kafka::{Code, Text, text};
 use super::context::{Context, RECENT, Use};
 use super::groups::who;
 use super::refusal::{Refusal, TRY_AGAIN, told};
-use crate::groups::{Committed, Partition};
+use crate::groups::{Committed, Coordinator, Partition};
 
 /// Kafka's own limit.
 const METADATA_BYTES_MAX: usize = 4_096;
@@ -50,14 +50,15 @@ impl Context {
         _: &Header,
     ) -> OffsetCommitResponseData {
         let (mut offsets, mut topics) = (Vec::new(), Vec::new());
-        let found = self.coordinator(request.group_id.as_str()).await;
+        let found = self.coordinator_for_write(request.group_id.as_str()).await;
         for topic in request.topics {
             let mut partitions = Vec::new();
             for asked in &topic.partitions {
                 let checked = match &found {
-                    Ok(_) => {
-                        self.committed(topic.name.as_str(), asked).await.map(|offset| offsets.push(offset))
-                    }
+                    Ok((coordinator, _)) => self
+                        .committed(coordinator, topic.name.as_str(), asked)
+                        .await
+                        .map(|offset| offsets.push(offset)),
                     Err(refusal) => Err(refusal.clone()),
                 };
                 let error_code = checked.map_or_else(code, |()| Code::None).code();
@@ -88,10 +89,12 @@ impl Context {
 
     async fn committed(
         &self,
+        coordinator: &Coordinator,
         name: &str,
         asked: &OffsetCommitRequestPartition,
     ) -> Result<(Partition, Committed), Refusal> {
-        let (topic, _) = self.partition(name, asked.partition_index, Use::Consume).await?;
+        let age_max = RECENT.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
+        let (topic, _) = self.partition_within(name, asked.partition_index, Use::Consume, age_max).await?;
         let metadata = asked.committed_metadata.as_ref().map_or("", Text::as_str);
         if metadata.len() > METADATA_BYTES_MAX {
             return Err(Code::OffsetMetadataTooLarge.into());

@@ -48,7 +48,7 @@ impl Context {
         request: ConsumerGroupHeartbeatRequestData,
         header: &Header,
     ) -> Result<ConsumerGroupHeartbeatResponseData, Refusal> {
-        let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+        let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
         if request
             .instance_id
             .iter()

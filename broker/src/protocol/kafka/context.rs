@@ -133,7 +133,18 @@ impl Context {
         number: i32,
         to: Use,
     ) -> Result<(Described, TopicName), Refusal> {
-        for age_max in [RECENT, Duration::ZERO] {
+        self.partition_within(name, number, to, RECENT).await
+    }
+
+    /// Like [`Self::partition`], from a description that is at most `age_max` old.
+    pub(super) async fn partition_within(
+        &self,
+        name: &str,
+        number: i32,
+        to: Use,
+        age_max: Duration,
+    ) -> Result<(Described, TopicName), Refusal> {
+        for age_max in [age_max, Duration::ZERO] {
             let described = self.described(name, to, age_max).await?;
             if let Some(partition) = described.partition(number) {
                 return Ok((described, partition));
@@ -201,6 +212,22 @@ impl Context {
     pub(super) async fn coordinator(&self, name: &str) -> Result<(Coordinator, GroupName), Refusal> {
         let group = self.group(name).await?;
         Ok((self.service.coordinator(group.shard()).await?, group))
+    }
+
+    /// Like [`Self::coordinator`], for a request that can create the group. The namespace must exist.
+    pub(super) async fn coordinator_for_write(
+        &self,
+        name: &str,
+    ) -> Result<(Coordinator, GroupName), Refusal> {
+        let (coordinator, group) = self.coordinator(name).await?;
+        match self.service.is_namespace_live(&self.namespace, coordinator.purged_at()).await {
+            Ok(true) => Ok((coordinator, group)),
+            Ok(false) => Err(Refusal::new(
+                Code::GroupAuthorizationFailed,
+                format!("namespace {} does not exist or is being deleted", self.namespace),
+            )),
+            Err(error) => Err(Refusal::new(Code::CoordinatorLoadInProgress, error)),
+        }
     }
 
     /// Makes an administrator's change, with a line in the audit log.

@@ -115,7 +115,7 @@ impl Context {
         header: &Header,
         fresh_id: String,
     ) -> Result<Joined, Refusal> {
-        let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+        let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
         let session =
             millis(request.session_timeout_ms).filter(|_| SESSION_MS.contains(&request.session_timeout_ms));
         let session = session.ok_or(Code::InvalidSessionTimeout)?;

@@ -1,0 +1,81 @@
+//! Removal of the groups and offsets of a deleted namespace or topic. No IO.
+//!
+//! A request is validated against the metadata store before it reaches its coordinator, so a deletion can complete in between. The
+//! coordinator therefore remembers its latest purges, and rejects a request that was validated before a purge that affects it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_proto::kafka::Code;
+
+use super::GroupName;
+
+/// A request that more purges than this have overtaken is rejected whether or not they affect it. The client retries.
+const REMEMBERED_MAX: usize = 256;
+
+/// A deleted namespace or topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Purge {
+    /// Removes the namespace's groups, and the offsets that other groups have on its topics.
+    Namespace(NamespaceName),
+    /// Removes every group's offsets on this topic. The name has no partition suffix.
+    Topic(TopicName),
+}
+
+impl Purge {
+    pub(super) fn covers_group(&self, group: &GroupName) -> bool {
+        matches!(self, Purge::Namespace(namespace) if *namespace == group.namespace)
+    }
+
+    pub(super) fn covers_topic(&self, topic: &TopicName) -> bool {
+        match self {
+            Purge::Namespace(namespace) => namespace == topic.namespace(),
+            Purge::Topic(deleted) => deleted == topic,
+        }
+    }
+}
+
+/// A coordinator's latest purge, or its start if there has been none.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastPurge {
+    pub(super) count: u64,
+    pub(super) at: Duration,
+}
+
+/// The purges of one coordinator.
+#[derive(Default)]
+pub(super) struct History {
+    count: u64,
+    /// The newest comes first.
+    recent: VecDeque<Purge>,
+}
+
+impl History {
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    pub(super) fn push(&mut self, purge: Purge) {
+        self.count += 1;
+        self.recent.truncate(REMEMBERED_MAX - 1);
+        self.recent.push_front(purge);
+    }
+
+    /// Returns a retriable error if a purge after the first `seen` ones covers the group or one of the topics.
+    pub(super) fn check<'a>(
+        &self,
+        seen: u64,
+        group: &GroupName,
+        topics: impl Iterator<Item = &'a TopicName> + Clone,
+    ) -> Result<(), Code> {
+        let missed = usize::try_from(self.count - seen).unwrap_or(usize::MAX);
+        let affects = |purge: &Purge| {
+            purge.covers_group(group) || topics.clone().any(|topic| purge.covers_topic(topic))
+        };
+        if missed > self.recent.len() || self.recent.iter().take(missed).any(affects) {
+            return Err(Code::CoordinatorLoadInProgress);
+        }
+        Ok(())
+    }
+}
