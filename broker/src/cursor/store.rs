@@ -7,10 +7,10 @@ use super::head::Head;
 use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
 use super::state::Cursor;
-use crate::managed_ledger::{LedgerList, MlConfig, MlEnv, put_checked};
+use crate::managed_ledger::{LedgerList, MlConfig, MlEnv, put_checked, transact_deleting};
 use crate::trouble::Trouble;
 use bytes::Bytes;
-use magnetar_common::metadata::{Expect, MetadataError, Value, Version, version_of_put};
+use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, version_of_put};
 use magnetar_common::{layout, topic_name};
 use magnetar_ledger::{Event, LedgerError, Reader, Writer};
 use magnetar_proto::ids::{EntryId, LedgerId};
@@ -216,8 +216,9 @@ impl CursorStore {
     /// tried again; any other operation goes on where it is there, and ends with a final error where it is not.
     pub async fn delete(&mut self) -> Result<(), CursorError> {
         *self.writer.get_mut() = None;
-        match self.env.metadata.delete(&self.key, Expect::Version(self.version)).await {
-            Ok(()) | Err(MetadataError::NotFound { .. }) => {}
+        let head = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
+        match transact_deleting(&self.env.metadata, head, self.ledger.as_slice()).await {
+            Ok(_) | Err(MetadataError::NotFound { .. }) => {}
             // Deleted by this try, by an earlier one whose answer was lost, or by another owner.
             Err(error) => match (self.env.metadata.get(&self.key).await, error) {
                 (Ok(None), _) => {}
@@ -227,9 +228,7 @@ impl CursorStore {
                 (_, error) => return Err(error.into()),
             },
         }
-        if let Some(ledger) = self.ledger.take() {
-            self.delete_ledger(ledger).await;
-        }
+        self.ledger = None;
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Trimming, properties, termination and deletion of a managed ledger.
+//! Trimming, properties and termination of a managed ledger.
 
 use super::config::{Quorums, Retention};
 use super::error::MlError;
@@ -203,26 +203,6 @@ impl ManagedLedger {
     pub async fn check_owner(&mut self) -> Result<(), MlError> {
         self.settle().await?;
         self.info.check_owner().await
-    }
-
-    /// Deletes the topic's record and then its ledgers, confirmed or not. The cursors must be gone.
-    ///
-    /// # Errors [`MlError::Fenced`] when another broker has taken the topic over: nothing is deleted then.
-    pub async fn delete(mut self) -> Result<(), MlError> {
-        self.stopping = true;
-        while self.creating.is_some() {
-            let step = self.step().await;
-            self.on_step(step);
-        }
-        self.settle().await?;
-        while let Some(deleting) = self.deleting.take() {
-            deleting.await;
-        }
-        let ledgers: Vec<LedgerId> = self.ledgers().iter().map(|(id, _)| id).collect();
-        self.tail = Tail::Idle;
-        self.info.delete().await?;
-        delete_ledgers(self.env.ledgers.clone(), self.name.clone(), ledgers).await;
-        Ok(())
     }
 
     /// A picture for statistics.

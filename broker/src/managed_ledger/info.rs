@@ -25,6 +25,9 @@ const NEXT_INDEX_PROPERTY: &str = "magnetar.next-index";
 /// Of a closed ledger: see [`Indexes`].
 const INDEXES_PROPERTY: &str = "magnetar.indexes";
 
+/// Holds [`Record::incarnation`].
+const INCARNATION_PROPERTY: &str = "magnetar.incarnation";
+
 /// What the record says.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Record {
@@ -36,6 +39,9 @@ pub(super) struct Record {
     pub(super) properties: BTreeMap<String, String>,
     /// The owner that wrote it, a random number. 0 in what Pulsar wrote.
     pub(super) owner: u64,
+    /// A random number that distinguishes this topic from earlier ones of the same name. It is `None` in records that
+    /// Apache Pulsar or release 0b170d4 and older created.
+    pub(super) incarnation: Option<u64>,
 }
 
 impl Record {
@@ -50,7 +56,8 @@ impl Record {
         let next_index =
             open.filter_map(|(_, info)| Some(info.indexes?.first)).chain(self.list.next_index()).next();
         let next_index = next_index.map(|index| key_value(NEXT_INDEX_PROPERTY, &index.to_string()));
-        let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
+        let incarnation = self.incarnation.map(|number| key_value(INCARNATION_PROPERTY, &number.to_string()));
+        let properties = self.properties.iter().map(|(key, value)| key_value(key, value)).chain(incarnation);
         let info = wire::ManagedLedgerInfo {
             ledger_info: self.list.iter().map(|(id, info)| encode_ledger(id, info)).collect(),
             terminated_position: self.terminated.map(|mark| {
@@ -95,7 +102,11 @@ impl Record {
             list.index_from(index.parse().map_err(|_| corrupt(format!("{index} is no index")))?);
         }
         let owner = info.magnetar_owner.unwrap_or(0);
-        Ok(Self { list, terminated, properties, owner })
+        let incarnation = properties
+            .remove(INCARNATION_PROPERTY)
+            .map(|text| text.parse().map_err(|_| corrupt(format!("the incarnation {text} is not a number"))))
+            .transpose()?;
+        Ok(Self { list, terminated, properties, owner, incarnation })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Writes the record of a managed ledger to the metadata store: one conditional write at a time, always the
 //! newest state.
 
+use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::Record;
 use crate::trouble::Trouble;
@@ -132,12 +133,30 @@ impl InfoStore {
         }
     }
 
-    /// Deletes the record if no other owner has changed it. All changes must be settled. If the outcome is
-    /// unknown, the store is asked: only this owner still knows the ledgers to delete.
-    pub(super) async fn delete(&mut self) -> Result<(), MlError> {
+    /// Returns the check that no other owner has changed the record. All changes must be settled.
+    pub(super) fn unchanged(&self) -> Op {
+        Op::Check { key: self.key.clone(), expect: Expect::Version(self.version) }
+    }
+
+    /// Deletes ledgers together with their places in the list. All changes must be settled.
+    pub(super) async fn delete_ledgers(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
+        let remove = |record: &mut Record| ledgers.iter().for_each(|id| record.list.remove(*id));
+        match transact_deleting(&self.metadata, self.last_put(remove), ledgers).await {
+            Ok(versions) => self.version = version_of_put(versions.first())?,
+            Err(MetadataError::Conflict { .. }) => return Err(MlError::Fenced(self.name.clone())),
+            Err(error) => return Err(error.into()),
+        }
+        remove(&mut self.record);
+        Ok(())
+    }
+
+    /// Deletes the record and its remaining `ledgers` if no other owner has changed it. All changes must be settled. If the
+    /// outcome is unknown, the record is read to find out.
+    pub(super) async fn delete(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
         let give_up = self.clock.now() + DELETE_MAX;
         loop {
-            let error = match self.metadata.delete(&self.key, Expect::Version(self.version)).await {
+            let record = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
+            let error = match transact_deleting(&self.metadata, record, ledgers).await.map(drop) {
                 Ok(()) | Err(MetadataError::NotFound { .. }) => return Ok(()),
                 Err(error @ (MetadataError::Conflict { .. } | MetadataError::Unavailable(_))) => error,
                 Err(error) => return Err(error.into()),

@@ -21,6 +21,23 @@ pub async fn exists(metadata: &SharedMetadata, name: &str) -> Result<bool, MlErr
     Ok(metadata.get(&layout::managed_ledger(name)).await?.is_some())
 }
 
+/// Metadata checks that are part of the transaction that takes a managed ledger over. They keep a topic from being opened
+/// or created once its deletion has begun, however long ago the caller decided to open it.
+#[derive(Clone, Debug)]
+pub struct Conditions {
+    pub(crate) to_open: Vec<Op>,
+    /// Further checks for a managed ledger that does not exist yet. With `None` it is not created.
+    pub(crate) to_create: Option<Vec<Op>>,
+}
+
+impl Conditions {
+    /// The managed ledger is opened or created without any check.
+    pub(crate) const NONE: Conditions = Conditions { to_open: Vec::new(), to_create: Some(Vec::new()) };
+
+    /// The managed ledger is opened if it exists.
+    pub(crate) const EXISTING: Conditions = Conditions { to_open: Vec::new(), to_create: None };
+}
+
 /// The record of a managed ledger as read, if there was one, and an id for its next ledger.
 #[derive(Debug)]
 pub struct Found {
@@ -63,17 +80,32 @@ impl ManagedLedger {
 
     /// [`open`](Self::open), after a look at it. What has changed since is read again.
     pub async fn open_found(env: MlEnv, name: &str, config: MlConfig, found: Found) -> Result<Self, MlError> {
-        let (info, draft) = take_over(&env, name, &config, found).await?;
+        let opened = Self::open_if(env, name, config, found, &Conditions::NONE).await?;
+        Ok(opened.expect("there is no condition that could fail"))
+    }
+
+    /// Does the same as [`open_found`](Self::open_found), but returns `None` if one of the conditions does not hold.
+    pub(crate) async fn open_if(
+        env: MlEnv,
+        name: &str,
+        config: MlConfig,
+        found: Found,
+        conditions: &Conditions,
+    ) -> Result<Option<Self>, MlError> {
+        let Some((info, draft)) = take_over(&env, name, &config, found, conditions).await? else {
+            return Ok(None);
+        };
         let mut opened = Self::from_parts(env, name, config, info);
         if let Some((draft, version)) = draft {
             let writer = opened.env.ledgers.begin(draft, version);
             opened.start_using(writer);
         }
-        Ok(opened)
+        Ok(Some(opened))
     }
 }
 
-/// Returns the record, and the ledger that was created for appends with the version of its record.
+/// Returns the record, and the ledger that was created for appends with the version of its record. Returns `None` if a
+/// condition does not hold.
 ///
 /// One transaction writes the list, deletes the empty ledgers that it no longer names, and creates the new
 /// one. So a crash leaves neither an orphan nor a listed ledger that does not exist.
@@ -82,11 +114,17 @@ async fn take_over(
     name: &str,
     config: &MlConfig,
     mut found: Found,
-) -> Result<(InfoStore, Option<(Draft, Version)>), MlError> {
+    conditions: &Conditions,
+) -> Result<Option<(InfoStore, Option<(Draft, Version)>)>, MlError> {
     let key = layout::managed_ledger(name);
     for _ in 0..ATTEMPTS {
+        let mut checks = conditions.to_open.clone();
         let (mut record, expect) = match &found.record {
-            None => (Record::default(), Expect::Missing),
+            None => {
+                let Some(to_create) = &conditions.to_create else { return Ok(None) };
+                checks.extend_from_slice(to_create);
+                (Record { incarnation: Some(env.random.next_u64()), ..Record::default() }, Expect::Missing)
+            }
             Some(value) => (Record::decode(name, &value.bytes)?, Expect::Version(value.version)),
         };
         let empty = match recover_open_ledgers(env, config, &mut record).await {
@@ -116,7 +154,8 @@ async fn take_over(
         record.owner = env.random.next_u64();
         let put = Op::Put { key: key.clone(), value: record.encode(), expect, lease: None };
         let deletions = empty.into_iter().map(Client::deletion);
-        let ops = [put].into_iter().chain(deletions).chain(draft.as_ref().map(Draft::put));
+        let ops =
+            [put].into_iter().chain(checks.clone()).chain(deletions).chain(draft.as_ref().map(Draft::put));
         match env.metadata.transact(ops.collect()).await {
             Ok(versions) => {
                 // The list's put is the first one, the ledger's the last.
@@ -125,7 +164,10 @@ async fn take_over(
                     Some(draft) => Some((draft, version_of_put(versions.last())?)),
                     None => None,
                 };
-                return Ok((info, draft));
+                return Ok(Some((info, draft)));
+            }
+            Err(MetadataError::Conflict { key }) if checks.iter().any(|check| check.key() == key) => {
+                return Ok(None);
             }
             Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
                 found = ManagedLedger::look(env, name, found.id.is_some()).await?;

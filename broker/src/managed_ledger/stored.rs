@@ -20,6 +20,11 @@ impl StoredLedgers {
         Ok(Self { list: Record::decode(name, record)?.list })
     }
 
+    /// Reads the number that distinguishes the managed ledger `name` from earlier ones of that name, if it has one.
+    pub(crate) fn incarnation(name: &str, record: &[u8]) -> Result<Option<u64>, MlError> {
+        Ok(Record::decode(name, record)?.incarnation)
+    }
+
     /// The ledgers.
     pub fn list(&self) -> &LedgerList {
         &self.list
