@@ -3,7 +3,6 @@
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_common::bundles::{BUNDLES_MAX, Bundles};
-use magnetar_common::topic_name::{Domain, NamespaceName};
 use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult};
@@ -13,9 +12,8 @@ use super::routes::Need::TenantAdmin;
 use super::routes::get;
 use super::{Routes, Service, dead_letters, targets};
 use crate::access::{Caller, Permission};
-use crate::broker::scalable::{self, Request};
-use crate::broker::{BrokerService, partitions};
-use crate::namespace::Policies;
+use crate::broker::BrokerService;
+use crate::namespace::{Policies, Target};
 use crate::policies::{DEAD_LETTER_POLICY, RESOURCE_GROUP};
 
 pub(super) fn routes() -> Routes {
@@ -49,6 +47,7 @@ async fn create(
     if let Some(policy) = policies.others.get(DEAD_LETTER_POLICY) {
         dead_letters::check_target(&service, &caller, policy).await?;
     }
+    service.remove_leftovers(&name).await?;
     service.store.create_namespace(&name, &policies).await?;
     match &service.cluster {
         Some(cluster) => cluster.boundaries().reset(&name, &policies.bundles).await?,
@@ -59,28 +58,8 @@ async fn create(
 }
 
 async fn remove(service: Service, Namespace(name): Namespace, params: Params) -> AdminResult<NoContent> {
-    if params.flag("force") {
-        delete_with_topics(&service, &name).await?;
-    } else {
-        service.store.delete_namespace(&name).await?;
-    }
+    service.delete(&Target::Namespace(name), params.flag("force")).await?;
     Ok(NoContent)
-}
-
-/// Deletes a namespace with its topics, although clients use them. Can be repeated after a failure.
-pub(super) async fn delete_with_topics(service: &BrokerService, name: &NamespaceName) -> AdminResult<()> {
-    for topic in service.store.scalable_topics(name).await? {
-        scalable::request(service, &topic, Request::Delete { force: true }).await?;
-    }
-    for domain in [Domain::Persistent, Domain::NonPersistent] {
-        for topic in service.store.partitioned_topics(domain, name).await? {
-            partitions::delete_partitioned(service, &topic, true).await?;
-        }
-    }
-    for topic in service.store.topics(name).await? {
-        partitions::delete(service, &topic, true).await?;
-    }
-    Ok(service.store.delete_namespace(name).await?)
 }
 
 /// The policies of a new namespace. Tools often send nothing, or every unset policy as `null`, or bundles as a bare number.
@@ -93,6 +72,7 @@ fn first_policies(service: &BrokerService, mut wanted: Map<String, Value>) -> Ad
     let mut policies: Policies = serde_json::from_value(Value::Object(wanted))
         .map_err(|error| AdminError::bad_request(format!("these are no policies: {error}")))?;
     policies.bundles = bundles;
+    policies.deleted = false;
     if policies.replication_clusters.is_empty() {
         policies.replication_clusters = vec![service.config.cluster.clone()];
     }

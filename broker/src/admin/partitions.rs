@@ -110,7 +110,7 @@ async fn create_missed(service: Service, Topic(topic): Topic) -> AdminResult<NoC
 }
 
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
-    partitions::delete_partitioned(&service, &topic, params.flag("force")).await?;
+    service.delete_partitioned(&topic, params.flag("force")).await?;
     Ok(NoContent)
 }
 

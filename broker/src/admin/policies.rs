@@ -19,6 +19,7 @@ use super::unsupported;
 use super::{Routes, Service, dead_letters, targets};
 use crate::access::Caller;
 use crate::broker::BrokerService;
+use crate::broker::kafka::OWN_PROPERTY;
 use crate::namespace::{BY_CLUSTER, Policies, StoreError};
 use crate::policies::{Kind, POLICIES, Policy};
 
@@ -237,9 +238,14 @@ async fn remove(service: Service, level: Level, Last(path): Last<String>) -> Adm
     level.set(&service, level.find(&path)?.property, Value::Null).await
 }
 
-/// From then on the namespace's hold.
+/// Removes all policies of the topic, so that the namespace's apply. Kafka's topic id is stored beside them and must stay,
+/// because committed offsets are valid only with it.
 async fn remove_all(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
-    service.store.delete_topic_policies(&topic).await?;
+    let keep_only_id = |own: &mut Map<String, Value>| {
+        let id = own.get(OWN_PROPERTY).and_then(|kafka| kafka.get("id")).cloned();
+        *own = Map::from_iter(id.map(|id| (OWN_PROPERTY.to_owned(), json!({ "id": id }))));
+    };
+    service.store.update_topic_policies(&topic, keep_only_id).await?;
     Ok(NoContent)
 }
 

@@ -1,5 +1,7 @@
 //! `/scalable`: scalable topics, as Pulsar 5's tools call them. Any broker answers, and asks the controller where it must.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::Query;
 use axum::response::NoContent;
@@ -43,7 +45,7 @@ pub(super) async fn record(service: &BrokerService, topic: &TopicName) -> AdminR
     found.ok_or_else(|| AdminError::not_found(format!("scalable topic {topic}")))
 }
 
-async fn ask(service: &BrokerService, topic: &TopicName, request: Request) -> AdminResult<NoContent> {
+async fn ask(service: &Arc<BrokerService>, topic: &TopicName, request: Request) -> AdminResult<NoContent> {
     // Else a bundle would be claimed for it.
     targets::policies(service, topic.namespace()).await?;
     scalable::request(service, topic, request).await?;

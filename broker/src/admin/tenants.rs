@@ -7,8 +7,8 @@ use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Params};
 use super::routes::Need::{Superuser, TenantAdmin};
 use super::routes::get;
-use super::{Routes, Service, namespaces};
-use crate::namespace::TenantInfo;
+use super::{Routes, Service};
+use crate::namespace::{Target, TenantInfo};
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/tenants", get(Superuser, list)).route(
@@ -38,11 +38,6 @@ async fn update(service: Service, InPath(name): InPath<String>, body: Body) -> A
 }
 
 async fn remove(service: Service, InPath(name): InPath<String>, params: Params) -> AdminResult<NoContent> {
-    if params.flag("force") {
-        for namespace in service.store.namespaces(&name).await? {
-            namespaces::delete_with_topics(&service, &namespace).await?;
-        }
-    }
-    service.store.delete_tenant(&name).await?;
+    service.delete(&Target::Tenant(name), params.flag("force")).await?;
     Ok(NoContent)
 }

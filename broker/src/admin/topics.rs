@@ -18,7 +18,7 @@ use super::namespace_topics::listed;
 use super::routes::Need::{Consume, List, Lookup, TenantAdmin};
 use super::routes::{delete, get, post, put};
 use super::{Routes, Service, internal_info, message_id, partitions, targets};
-use crate::broker::BrokerService;
+use crate::broker::{BrokerService, MARKED};
 use crate::namespace::StoreError;
 use crate::topic::{CompactionStatus, Timeline};
 
@@ -188,6 +188,10 @@ async fn compaction_status(service: Service, Topic(topic): Topic) -> AdminResult
 }
 
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
+    if params.flag(MARKED) {
+        service.delete_marked_log(&topic).await?;
+        return Ok(NoContent);
+    }
     if service.store.partitions(&topic).await?.is_some() {
         return Err(AdminError::precondition(format!(
             "topic {topic} is partitioned; use delete-partitioned-topic (…/partitions)"

@@ -32,7 +32,7 @@ use magnetar_common::topic_name::TopicName;
 
 pub(crate) use census::Census;
 pub use connections::{Connection, Connections};
-pub(crate) use deletion::delete_unused;
+pub(crate) use deletion::{MARKED, delete_unused, resume_deletions};
 pub(crate) use entry_store::EntryStore;
 pub(crate) use listings::ListError;
 pub(crate) use non_persistent::THIS_BROKER;

@@ -45,7 +45,7 @@ impl BrokerService {
 
     /// Those in use on this broker, sorted.
     pub(crate) fn own_non_persistent_topics(&self, namespace: &NamespaceName) -> Vec<TopicName> {
-        let mut topics = self.topics.loaded_of(namespace);
+        let mut topics = self.topics.loaded_or_loading_of(namespace);
         topics.retain(|topic| topic.domain() == Domain::NonPersistent);
         topics.sort();
         topics

@@ -1,4 +1,4 @@
-//! Partitions are added and deleted, wherever they are served. New ones must have the topic's durable subscriptions before
+//! Partitions are added and inspected, wherever they are served. New ones must have the topic's durable subscriptions before
 //! messages are published to them.
 
 use std::collections::BTreeMap;
@@ -7,6 +7,7 @@ use axum::http::Method;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_common::topic_name::{TopicName, encode};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::BrokerService;
@@ -42,6 +43,15 @@ impl ChangeError {
             ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
         }
     }
+
+    /// Returns whether the topic does not exist, here or according to another broker.
+    pub(crate) fn is_not_found(&self) -> bool {
+        match self {
+            ChangeError::Here(error) => matches!(error, LoadError::NotFound(_)),
+            ChangeError::Refused(answer) => answer.status == 404,
+            ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
+        }
+    }
 }
 
 impl From<StoreError> for ChangeError {
@@ -58,6 +68,8 @@ impl From<TopicError> for ChangeError {
 
 #[derive(Deserialize)]
 struct Stats {
+    #[serde(default)]
+    publishers: Vec<IgnoredAny>,
     subscriptions: BTreeMap<String, Subscription>,
 }
 
@@ -65,6 +77,8 @@ struct Stats {
 #[serde(rename_all = "camelCase")]
 struct Subscription {
     is_durable: bool,
+    #[serde(default)]
+    consumers: Vec<IgnoredAny>,
     #[serde(default)]
     subscription_properties: BTreeMap<String, String>,
 }
@@ -120,6 +134,25 @@ async fn subscriptions(
     if !service.store.topic_exists(partition).await? {
         return Ok(BTreeMap::new());
     }
+    let mut subscriptions = stats(service, partition).await?.subscriptions;
+    subscriptions.retain(|name, subscription| subscription.is_durable && !is_internal_cursor(name));
+    Ok(subscriptions)
+}
+
+/// Returns whether a producer or a consumer is connected to the partition.
+pub(super) async fn has_clients(service: &BrokerService, partition: &TopicName) -> Result<bool, ChangeError> {
+    if service.ownership.is_owned(partition) && service.topics.get(partition).is_none() {
+        return Ok(false);
+    }
+    match stats(service, partition).await {
+        Ok(stats) => Ok(!stats.publishers.is_empty()
+            || stats.subscriptions.values().any(|subscription| !subscription.consumers.is_empty())),
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+async fn stats(service: &BrokerService, partition: &TopicName) -> Result<Stats, ChangeError> {
     let stats = match service.remote_owner(partition).await? {
         Some(owner) => match service
             .call_broker(&owner, Method::GET, &format!("{}/stats", topic_path(partition)), "")
@@ -133,9 +166,7 @@ async fn subscriptions(
             serde_json::from_value(serde_json::to_value(stats)?)?
         }
     };
-    let Stats { mut subscriptions } = stats;
-    subscriptions.retain(|name, subscription| subscription.is_durable && !is_internal_cursor(name));
-    Ok(subscriptions)
+    Ok(stats)
 }
 
 async fn create_one(
@@ -174,43 +205,4 @@ async fn create_one(
         }
     }
     Ok(())
-}
-
-/// Deletes a topic wherever it is served. One that does not exist is fine.
-pub(crate) async fn delete(
-    service: &BrokerService,
-    topic: &TopicName,
-    force: bool,
-) -> Result<(), ChangeError> {
-    if let Some(owner) = service.remote_owner(topic).await? {
-        let path = format!("{}?force={force}", topic_path(topic));
-        let answer = service.call_broker(&owner, Method::DELETE, &path, "").await?;
-        return match answer.status {
-            200..300 | 404 => Ok(()),
-            _ => Err(ChangeError::Refused(answer)),
-        };
-    }
-    match service.delete_topic(topic, force).await {
-        Ok(()) | Err(LoadError::NotFound(_)) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Deletes all partitions, wherever they are served, then the record. Can be repeated after a failure.
-pub(crate) async fn delete_partitioned(
-    service: &BrokerService,
-    topic: &TopicName,
-    force: bool,
-) -> Result<(), ChangeError> {
-    let record = service.store.partitions(topic).await?.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
-    if force {
-        // Its clients must not bring back partitions that are deleted already.
-        service.store.begin_deletion(topic).await?;
-    }
-    for partition in 0..record.partitions {
-        delete(service, &topic.with_partition(partition), force).await?;
-    }
-    // Before the record, without which a second try would find nothing to do.
-    service.forget_topic(topic).await?;
-    Ok(service.store.delete_partitioned(topic).await?)
 }

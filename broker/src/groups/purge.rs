@@ -9,7 +9,7 @@ use std::time::Duration;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::kafka::Code;
 
-use super::GroupName;
+use super::{GroupName, Partition};
 
 /// A request that more purges than this have overtaken is rejected whether or not they affect it. The client retries.
 const REMEMBERED_MAX: usize = 256;
@@ -19,7 +19,7 @@ const REMEMBERED_MAX: usize = 256;
 pub(crate) enum Purge {
     /// Removes the namespace's groups, and the offsets that other groups have on its topics.
     Namespace(NamespaceName),
-    /// Removes every group's offsets on this topic. The name has no partition suffix.
+    /// Removes every group's offsets on this topic, or on one partition if the name is that of a partition.
     Topic(TopicName),
 }
 
@@ -28,10 +28,18 @@ impl Purge {
         matches!(self, Purge::Namespace(namespace) if *namespace == group.namespace)
     }
 
-    pub(super) fn covers_topic(&self, topic: &TopicName) -> bool {
+    pub(super) fn covers_partition(&self, (topic, number): &Partition) -> bool {
+        let only = match self {
+            Purge::Namespace(_) => None,
+            Purge::Topic(deleted) => deleted.partition(),
+        };
+        self.affects_topic(topic) && only.is_none_or(|only| only.cast_signed() == *number)
+    }
+
+    fn affects_topic(&self, topic: &TopicName) -> bool {
         match self {
             Purge::Namespace(namespace) => namespace == topic.namespace(),
-            Purge::Topic(deleted) => deleted == topic,
+            Purge::Topic(deleted) => deleted.without_partition() == *topic,
         }
     }
 }
@@ -71,7 +79,7 @@ impl History {
     ) -> Result<(), Code> {
         let missed = usize::try_from(self.count - seen).unwrap_or(usize::MAX);
         let affects = |purge: &Purge| {
-            purge.covers_group(group) || topics.clone().any(|topic| purge.covers_topic(topic))
+            purge.covers_group(group) || topics.clone().any(|topic| purge.affects_topic(topic))
         };
         if missed > self.recent.len() || self.recent.iter().take(missed).any(affects) {
             return Err(Code::CoordinatorLoadInProgress);

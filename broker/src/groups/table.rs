@@ -179,14 +179,15 @@ impl Table {
 
     pub(super) fn purge(&mut self, purge: Purge) {
         let affected = self.groups.iter().filter(|(name, group)| {
-            purge.covers_group(name) || group.offsets().keys().any(|(topic, _)| purge.covers_topic(topic))
+            purge.covers_group(name)
+                || group.offsets().keys().any(|partition| purge.covers_partition(partition))
         });
         for name in Vec::from_iter(affected.map(|(name, _)| name.clone())) {
             if purge.covers_group(&name) {
                 self.remove(&name);
             } else {
                 self.change(&name, |group, out| {
-                    group.delete_offsets(&name, |(topic, _), _| purge.covers_topic(topic), out);
+                    group.delete_offsets(&name, |partition, _| purge.covers_partition(partition), out);
                 });
             }
         }

@@ -11,6 +11,7 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{SharedMetadata, Watch, WatchEvent};
 use magnetar_common::topic_name::TopicName;
 
+use super::marks::MARKS;
 use super::records::PolicyChanges;
 use super::registry::TopicRegistry;
 use super::topic_policies::{TOPIC_POLICIES, topic_policies_key};
@@ -63,19 +64,27 @@ pub fn follow_policies(
     let of_topics = metadata.watch(TOPIC_POLICIES);
     let of_brokers = metadata.watch(layout::DYNAMIC_CONFIGURATION);
     let of_groups = metadata.watch(layout::RESOURCE_GROUPS);
+    let of_deletions = metadata.watch(MARKS);
     // What was read before may have changed before the watches began.
     changes.note();
-    run([of_namespaces, of_bookies, of_topics, of_brokers, of_groups], topics, source, changes, clock)
+    run(
+        [of_namespaces, of_bookies, of_topics, of_brokers, of_groups, of_deletions],
+        topics,
+        source,
+        changes,
+        clock,
+    )
 }
 
 async fn run(
-    watches: [Watch; 5],
+    watches: [Watch; 6],
     topics: Arc<TopicRegistry>,
     source: Arc<dyn PolicySource>,
     changes: PolicyChanges,
     clock: SharedClock,
 ) {
-    let [mut of_namespaces, mut of_bookies, mut of_topics, mut of_brokers, mut of_groups] = watches;
+    let [mut of_namespaces, mut of_bookies, mut of_topics, mut of_brokers, mut of_groups, mut of_deletions] =
+        watches;
     let mut untold = VecDeque::new();
     // Runs beside the watches: a change must clear the cache at once, however long it takes to tell the topics of earlier ones.
     let mut telling = Fuse::terminated();
@@ -86,6 +95,11 @@ async fn run(
             event = of_topics.next() => event,
             event = of_brokers.next() => event,
             event = of_groups.next() => event,
+            Some(_) = of_deletions.next() => {
+                // Caches must forget a deleted topic, because the next one of that name has another id. No policy has changed.
+                changes.note();
+                continue;
+            }
             () = &mut telling => {
                 let next = untold.pop_front();
                 telling = next.map_or_else(Fuse::terminated, |next| tell_all(next, &topics, &*source, &clock).boxed().fuse());

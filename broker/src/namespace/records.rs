@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::error::StoreError;
+use super::marks::Target;
 use super::written;
 
 /// A record is changed by people and by first use, never in a hot loop: losing the race this often in a row means
@@ -56,41 +57,52 @@ impl Records {
         Ok(self.metadata.children(key).await?)
     }
 
-    /// Writes a new record if `parent` exists. `what` names it in errors.
+    /// Writes a new record. `what` names it in errors.
     pub(super) async fn create<T: Serialize>(
         &self,
         key: &str,
         value: &T,
         what: &str,
-        parent: Option<(&str, &str)>,
     ) -> Result<(), StoreError> {
-        self.create_with(key, value, what, parent, None).await
+        match self.write(vec![put(key, value, Expect::Missing)?]).await {
+            Err(MetadataError::Conflict { .. }) => Err(StoreError::Exists(what.to_owned())),
+            other => Ok(other?),
+        }
     }
 
-    /// The same with one more operation in the transaction.
-    pub(super) async fn create_with<T: Serialize>(
+    /// Writes a new record if `parent` exists and is not being deleted. The operations `beside` are part of the transaction;
+    /// a check among them that fails means that the name is taken.
+    pub(super) async fn create_in<T: Serialize>(
         &self,
+        parent: &Target,
         key: &str,
         value: &T,
         what: &str,
-        parent: Option<(&str, &str)>,
-        beside: Option<Op>,
+        beside: &[Op],
     ) -> Result<(), StoreError> {
-        let mut ops = Vec::from_iter([put(key, value, Expect::Missing)?].into_iter().chain(beside));
-        if let Some((parent_key, parent_what)) = parent {
-            let Some(found) = self.metadata.get(parent_key).await? else {
-                return Err(StoreError::NotFound(parent_what.to_owned()));
+        let parent_key = parent.record_key();
+        for _ in 0..UPDATE_ATTEMPTS {
+            let Some(found) = self.metadata.get(&parent_key).await? else {
+                return Err(StoreError::NotFound(parent.to_string()));
             };
-            ops.push(Op::Check { key: parent_key.to_owned(), expect: Expect::Version(found.version) });
-        }
-        match self.write(ops).await {
-            Ok(()) => Ok(()),
-            Err(MetadataError::Conflict { key: failed }) if failed == key => {
-                Err(StoreError::Exists(what.to_owned()))
+            let unchanged = Op::Check { key: parent_key.clone(), expect: Expect::Version(found.version) };
+            let ops =
+                [&[put(key, value, Expect::Missing)?, unchanged, parent.is_unmarked()], beside].concat();
+            let failed = match self.write(ops).await {
+                Err(MetadataError::Conflict { key }) => key,
+                other => return Ok(other?),
+            };
+            if let Some(deleted) = Target::of_mark_key(&failed) {
+                return Err(deleted.being_deleted());
             }
-            Err(MetadataError::Conflict { .. }) => Err(StoreError::Contended(what.to_owned())),
-            Err(other) => Err(other.into()),
+            if beside.iter().any(|op| matches!(op, Op::Put { key, .. } if *key == failed)) {
+                break;
+            }
+            if failed != parent_key {
+                return Err(StoreError::Exists(what.to_owned()));
+            }
         }
+        Err(StoreError::Contended(what.to_owned()))
     }
 
     /// Changes an existing record; `change` may run several times.
@@ -100,7 +112,18 @@ impl Records {
         what: &str,
         change: impl FnMut(&mut T) -> Result<(), StoreError>,
     ) -> Result<T, StoreError> {
-        self.change(key, what, || Err(StoreError::NotFound(what.to_owned())), change).await
+        self.update_with(key, what, &[], change).await
+    }
+
+    /// Does the same with more operations in the transaction. The result is `Contended` if one of those conflicts.
+    pub(super) async fn update_with<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        what: &str,
+        beside: &[Op],
+        change: impl FnMut(&mut T) -> Result<(), StoreError>,
+    ) -> Result<T, StoreError> {
+        self.change(key, what, beside, || Err(StoreError::NotFound(what.to_owned())), change).await
     }
 
     /// Changes a record that begins as its default where there is none; `change` may run several times.
@@ -110,13 +133,14 @@ impl Records {
         what: &str,
         change: impl FnMut(&mut T) -> Result<(), StoreError>,
     ) -> Result<T, StoreError> {
-        self.change(key, what, || Ok(T::default()), change).await
+        self.change(key, what, &[], || Ok(T::default()), change).await
     }
 
     async fn change<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
         what: &str,
+        beside: &[Op],
         missing: impl Fn() -> Result<T, StoreError>,
         mut change: impl FnMut(&mut T) -> Result<(), StoreError>,
     ) -> Result<T, StoreError> {
@@ -126,9 +150,10 @@ impl Records {
                 None => (missing()?, Expect::Missing),
             };
             change(&mut value)?;
-            match self.write(vec![put(key, &value, expect)?]).await {
+            match self.write([&[put(key, &value, expect)?], beside].concat()).await {
                 Ok(()) => return Ok(value),
-                Err(MetadataError::Conflict { .. }) => {}
+                Err(MetadataError::Conflict { key: failed }) if failed == key => {}
+                Err(MetadataError::Conflict { .. }) => break,
                 Err(other) => return Err(other.into()),
             }
         }
@@ -148,7 +173,10 @@ impl Records {
         written::transact(&self.metadata, ops).await
     }
 
-    async fn read<T: DeserializeOwned>(&self, key: &str) -> Result<Option<(T, Version)>, StoreError> {
+    pub(super) async fn read<T: DeserializeOwned>(
+        &self,
+        key: &str,
+    ) -> Result<Option<(T, Version)>, StoreError> {
         let Some(found) = self.metadata.get(key).await? else { return Ok(None) };
         let value = serde_json::from_slice(&found.bytes)
             .map_err(|error| StoreError::Corrupt { key: key.to_owned(), reason: error.to_string() })?;

@@ -8,6 +8,7 @@ use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, versi
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
 
 use super::error::StoreError;
+use super::marks::Target;
 use super::records::put;
 use super::store::NamespaceStore;
 use crate::scalable::Record;
@@ -108,6 +109,8 @@ impl NamespaceStore {
         let mut ops = vec![
             put(&key, record, Expect::Missing)?,
             Op::Check { key: parent.clone(), expect: Expect::Version(of_namespace.version) },
+            Target::Namespace(namespace.clone()).is_unmarked(),
+            Target::Topic(regular.clone()).is_unmarked(),
         ];
         let is_missing = |key| Op::Check { key, expect: Expect::Missing };
         match record.layout.partitions {
@@ -131,7 +134,10 @@ impl NamespaceStore {
             Err(MetadataError::Conflict { key: failed }) => Err(match failed {
                 _ if failed == key => StoreError::Exists(called(topic)),
                 _ if failed == parent => StoreError::Contended(format!("namespace {namespace}")),
-                _ => StoreError::Exists(format!("topic {regular}")),
+                _ => match Target::of_mark_key(&failed) {
+                    Some(deleted) => deleted.being_deleted(),
+                    None => StoreError::Exists(format!("topic {regular}")),
+                },
             }),
             Err(other) => Err(other.into()),
         }

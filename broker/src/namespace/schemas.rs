@@ -15,7 +15,7 @@ use super::error::StoreError;
 use crate::schemas::{self, Strategy};
 
 /// Not below `/schemas`: Pulsar keeps references to ledgers there, and would misread these records.
-const ROOT: &str = "/magnetar/schemas";
+pub(crate) const SCHEMAS: &str = "/magnetar/schemas";
 
 /// Versions of one topic that are kept; more mean that a client makes up schemas without end.
 const VERSIONS_MAX: usize = 10_000;
@@ -207,9 +207,9 @@ fn numbered(known: &[Numbered]) -> Vec<(u64, &api::Schema)> {
     known.iter().map(|(version, record)| (*version, &record.schema)).collect()
 }
 
-fn parent(topic: &TopicName) -> String {
+pub(crate) fn parent(topic: &TopicName) -> String {
     let base = topic.whole();
-    format!("{ROOT}/{}/{}", base.namespace(), encode(base.local()))
+    format!("{SCHEMAS}/{}/{}", base.namespace(), encode(base.local()))
 }
 
 /// Padded, so that key order is version order.

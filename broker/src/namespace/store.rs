@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::broker_settings::BrokerSettings;
 use super::error::StoreError;
+use super::marks::Target;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
 use super::topic_list;
@@ -91,7 +92,7 @@ impl NamespaceStore {
 
     pub async fn create_cluster(&self, name: &str, data: &ClusterData) -> Result<(), StoreError> {
         check(name, "cluster name")?;
-        self.records.create(&layout::cluster(name), data, &cluster_called(name), None).await
+        self.records.create(&layout::cluster(name), data, &cluster_called(name)).await
     }
 
     pub async fn update_cluster(&self, name: &str, data: ClusterData) -> Result<(), StoreError> {
@@ -119,7 +120,7 @@ impl NamespaceStore {
     pub async fn create_tenant(&self, name: &str, info: &TenantInfo) -> Result<(), StoreError> {
         check(name, "tenant name")?;
         self.check_clusters(&info.allowed_clusters).await?;
-        self.records.create(&layout::tenant(name), info, &tenant_called(name), None).await
+        self.records.create(&layout::tenant(name), info, &tenant_called(name)).await
     }
 
     pub async fn update_tenant(&self, name: &str, info: TenantInfo) -> Result<(), StoreError> {
@@ -131,11 +132,9 @@ impl NamespaceStore {
         self.records.update(&layout::tenant(name), &tenant_called(name), replace).await.map(drop)
     }
 
-    /// `NotEmpty` while it has namespaces.
+    /// Deletes only the tenant's record. The result is `NotEmpty` while the tenant has namespaces.
     pub async fn delete_tenant(&self, name: &str) -> Result<(), StoreError> {
-        if !self.records.names(&layout::tenant(name)).await?.is_empty() {
-            return Err(StoreError::NotEmpty(tenant_called(name)));
-        }
+        self.check_empty(&Target::Tenant(name.to_owned())).await?;
         self.records.delete(&layout::tenant(name), &tenant_called(name)).await
     }
 
@@ -173,17 +172,18 @@ impl NamespaceStore {
         name: &NamespaceName,
         policies: &Policies,
     ) -> Result<(), StoreError> {
-        let (tenant_key, tenant_what) = (layout::tenant(name.tenant()), tenant_called(name.tenant()));
+        let tenant = Target::Tenant(name.tenant().to_owned());
         if let Some(max) = self.ceilings(name.tenant(), None).await?.namespaces_per_tenant {
             let namespaces = self.namespaces(name.tenant()).await?;
             if namespaces.len() >= max as usize && !namespaces.contains(name) {
                 let reason =
-                    format!("{tenant_what} may have {max} namespaces; delete one, or have its limits raised");
+                    format!("{tenant} may have {max} namespaces; delete one, or have its limits raised");
                 return Err(StoreError::Invalid(reason));
             }
         }
-        let parent = Some((tenant_key.as_str(), tenant_what.as_str()));
-        self.records.create(&layout::namespace(name), policies, &namespace_called(name), parent).await
+        self.records
+            .create_in(&tenant, &layout::namespace(name), policies, &namespace_called(name), &[])
+            .await
     }
 
     /// Changes the policies atomically; `change` may run several times. Gives the new ones.
@@ -195,13 +195,33 @@ impl NamespaceStore {
         self.records.update(&layout::namespace(name), &namespace_called(name), change).await
     }
 
-    /// `NotEmpty` while it has topics. The record of its bundles is deleted too: their owners watch it and release them.
+    /// Deletes only the namespace's own records. The result is `NotEmpty` while the namespace has topics.
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), StoreError> {
-        let has_volatile = !self.partitioned_topics(Domain::NonPersistent, name).await?.is_empty();
-        let has_scalable = !self.scalable_topics(name).await?.is_empty();
-        if has_volatile || has_scalable || !self.topics(name).await?.is_empty() {
-            return Err(StoreError::NotEmpty(namespace_called(name)));
-        }
+        self.check_empty(&Target::Namespace(name.clone())).await?;
+        self.delete_namespace_records(name, None).await
+    }
+
+    /// Returns `NotEmpty` for a tenant that has namespaces, and for a namespace that has stored or partitioned topics.
+    pub(crate) async fn check_empty(&self, target: &Target) -> Result<(), StoreError> {
+        let is_empty = match target {
+            Target::Tenant(name) => self.records.names(&layout::tenant(name)).await?.is_empty(),
+            Target::Namespace(name) => {
+                self.partitioned_topics(Domain::NonPersistent, name).await?.is_empty()
+                    && self.scalable_topics(name).await?.is_empty()
+                    && self.topics(name).await?.is_empty()
+            }
+            Target::Topic(_) => true,
+        };
+        if is_empty { Ok(()) } else { Err(StoreError::NotEmpty(target.to_string())) }
+    }
+
+    /// Deletes the namespace's policies and the record of its bundles, in one transaction with `beside`. The owners of the
+    /// bundles watch that record and release them.
+    pub(super) async fn delete_namespace_records(
+        &self,
+        name: &NamespaceName,
+        beside: Option<Op>,
+    ) -> Result<(), StoreError> {
         let (policies, bundles) = (layout::namespace(name), layout::local_policies(name));
         for _ in 0..DELETE_ATTEMPTS {
             let key = bundles.clone();
@@ -210,7 +230,8 @@ impl NamespaceStore {
                 false => Op::Check { key, expect: Expect::Missing },
             };
             let of_policies = Op::Delete { key: policies.clone(), expect: Expect::Any };
-            match self.records.write(vec![of_policies, of_bundles]).await {
+            match self.records.write(beside.iter().cloned().chain([of_policies, of_bundles]).collect()).await
+            {
                 Ok(()) => return Ok(()),
                 Err(MetadataError::NotFound { key }) if key == policies => {
                     return Err(StoreError::NotFound(namespace_called(name)));
@@ -262,6 +283,20 @@ impl NamespaceStore {
         Err(StoreError::Invalid(format!(
             "namespace {namespace} has {count} topics and may have {max}; delete some, or raise maxTopicsPerNamespace"
         )))
+    }
+
+    /// Returns everything in the namespace that has a managed ledger: plain topics, partitions and segments.
+    pub(crate) async fn stored_topics(
+        &self,
+        namespace: &NamespaceName,
+    ) -> Result<Vec<TopicName>, StoreError> {
+        let mut stored = Vec::new();
+        for scheme in layout::STORED_SCHEMES {
+            let keys = self.records.names(&layout::managed_ledgers_of(namespace, scheme)).await?;
+            let parse = |key: &String| TopicName::of_scheme(scheme, namespace.clone(), &decode(key)?).ok();
+            stored.extend(keys.iter().filter_map(parse));
+        }
+        Ok(stored)
     }
 
     /// Is the topic stored? Partitions exist once they were used.

@@ -7,6 +7,8 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use magnetar_common::metadata::{MetadataError, Op, SharedMetadata};
 
+use super::marks::MARKS;
+
 /// Deleting a tenant by force writes records of all its topics; the last ones are kept, which are those of the tenant.
 const WRITTEN_MAX: usize = 16;
 
@@ -33,6 +35,8 @@ pub(super) async fn transact(metadata: &SharedMetadata, ops: Vec<Op>) -> Result<
     let mut written = Vec::new();
     for op in &ops {
         let (key, after) = match op {
+            // A mark records how far a deletion has come. It is not one of the things that the caller changed.
+            _ if op.key().starts_with(MARKS) => continue,
             Op::Put { key, value, .. } => (key, Some(value.clone())),
             Op::Delete { key, .. } => (key, None),
             Op::Check { .. } => continue,

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_common::topic_name::TopicName;
 
+use crate::managed_ledger::Conditions;
 use crate::namespace::{LoadTopic, Purpose, tell_policies};
 use crate::topic::{self, Handle, TopicEnv, TopicError};
 use crate::trouble::Trouble;
@@ -14,15 +15,25 @@ use crate::trouble::Trouble;
 static UNLOADED: Trouble = Trouble::new("load topics");
 
 /// Opens topics over ledgers.
-pub(super) struct Loader(pub(super) TopicEnv);
+pub(crate) struct Loader(pub(crate) TopicEnv);
 
 impl LoadTopic for Loader {
     fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
+        self.load_if(topic, purpose, Conditions::NONE)
+    }
+
+    fn load_if(
+        &self,
+        topic: TopicName,
+        purpose: Purpose,
+        conditions: Conditions,
+    ) -> BoxFuture<'static, Result<Handle, TopicError>> {
         let (env, clock) = (self.0.clone(), Arc::clone(&self.0.environment.clock));
         async move {
-            let opened = topic::open(env, topic.clone(), purpose).await;
+            let opened = topic::open_if(env, topic.clone(), purpose, conditions).await;
             match &opened {
                 Ok(_) => UNLOADED.worked(),
+                Err(TopicError::NotFound) => {}
                 Err(error) => UNLOADED.failed(clock.now(), topic.as_str(), error),
             }
             opened

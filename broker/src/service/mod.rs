@@ -7,7 +7,7 @@ mod accept;
 mod balancing;
 mod group_rates;
 mod idle;
-mod loader;
+pub(crate) mod loader;
 mod ports;
 mod start;
 #[cfg(test)]

@@ -20,7 +20,9 @@ use super::loader::Loader;
 use super::ports::Ports;
 use super::{balancing, group_rates, idle};
 use crate::balance::{BrokerRecord, Listener};
-use crate::broker::{BrokerService, EntryStore, delete_unused, policy_store, scalable, unloaded};
+use crate::broker::{
+    BrokerService, EntryStore, delete_unused, policy_store, resume_deletions, scalable, unloaded,
+};
 use crate::config::{BrokerConfig, Membership};
 use crate::managed_ledger::MlEnv;
 use crate::namespace::{
@@ -178,6 +180,7 @@ impl Broker {
             tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
+        tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(unloaded::look_after(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(scalable::look_after(Arc::clone(&service), stop_accepting.clone()));
         if let Some(cluster) = &service.cluster {

@@ -70,8 +70,8 @@ pub(super) async fn run(
         let mut close = None;
         for message in batch.drain(..) {
             match message {
-                Message::Close(reason, reply) => {
-                    close = topic.may_close(reason, reply);
+                Message::Close(reason, mark, reply) => {
+                    close = topic.may_close(reason, mark, reply);
                     if close.is_some() {
                         break;
                     }
@@ -142,7 +142,7 @@ impl Topic {
             }
             Message::Request(request) => request(self).await,
             Message::Policies(policies) => self.set_policies(*policies),
-            Message::Close(_, reply) => drop(reply.send(Err(TopicError::closed()))),
+            Message::Close(_, _, reply) => drop(reply.send(Err(TopicError::closed()))),
             Message::HandOver(reply) => drop(reply.send(Err(TopicError::closed()))),
         }
     }

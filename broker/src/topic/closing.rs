@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::{join, join3};
 use futures::{StreamExt, stream};
 use magnetar_common::clock::SharedClock;
+use magnetar_common::metadata::Op;
 
 use super::actor::Topic;
 use super::departed::Departed;
@@ -29,7 +30,9 @@ const CURSORS_AT_A_TIME: usize = 16;
 /// Who asked for the end, and hears when it has come.
 pub(crate) enum Ending {
     /// Clients are told at once.
-    Closed(CloseReason, Reply<()>),
+    Closed(Reply<()>),
+    /// The topic is deleted, after its deletion mark is written if one is given.
+    Deleted(Option<Box<Op>>, Reply<()>),
     /// The caller tells the clients where to go.
     HandedOver(Reply<Departed>),
 }
@@ -46,7 +49,12 @@ fn tell(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Di
 
 impl Topic {
     /// Gives the request back if it can be granted; answers it otherwise.
-    pub(super) fn may_close(&mut self, reason: CloseReason, reply: Reply<()>) -> Option<Ending> {
+    pub(super) fn may_close(
+        &mut self,
+        reason: CloseReason,
+        mark: Option<Box<Op>>,
+        reply: Reply<()>,
+    ) -> Option<Ending> {
         let (upkeep, rooms) = self.rooms();
         let is_used = rooms.is_used();
         let refusal = match reason {
@@ -58,7 +66,10 @@ impl Topic {
             _ => Ok(()),
         };
         match refusal {
-            Ok(()) => Some(Ending::Closed(reason, reply)),
+            Ok(()) => Some(match reason {
+                CloseReason::Delete { .. } | CloseReason::Inactive { .. } => Ending::Deleted(mark, reply),
+                CloseReason::Unload | CloseReason::Unused | CloseReason::Shutdown => Ending::Closed(reply),
+            }),
             Err(refused) => {
                 // The caller may be gone.
                 let _ = reply.send(Err(refused));
@@ -79,16 +90,20 @@ impl Topic {
                 self.close_storage().await;
                 let _ = reply.send(Ok(departed));
             }
-            Some(Ending::Closed(CloseReason::Delete { .. } | CloseReason::Inactive { .. }, reply)) => {
+            Some(Ending::Deleted(mark, reply)) => {
                 drop(departed);
+                if let Some(mark) = mark
+                    && let Err(error) = self.write_mark(*mark).await
+                {
+                    self.close_storage().await;
+                    let _ = reply.send(Err(error));
+                    return;
+                }
                 let _ = reply.send(self.delete_all().await);
             }
             // Who comes back earlier would only wait for the end. And some clients do not listen yet to what follows a
             // SUBSCRIBE's answer within the same moment.
-            Some(Ending::Closed(
-                CloseReason::Unload | CloseReason::Unused | CloseReason::Shutdown,
-                reply,
-            )) => {
+            Some(Ending::Closed(reply)) => {
                 self.close_storage().await;
                 drop(departed);
                 let _ = reply.send(Ok(()));
@@ -161,6 +176,22 @@ impl Topic {
                 UNCLOSED.failed(clock.now(), &name, &"its ledgers did not close in time; the next load recovers them");
             }
         }
+    }
+
+    async fn write_mark(&mut self, mark: Op) -> Result<(), TopicError> {
+        let written = match &mut self.base.log {
+            Log::Stored(ml) => ml.write_as_owner(mark).await,
+            _ => self
+                .base
+                .env
+                .managed_ledgers
+                .metadata
+                .transact(vec![mark])
+                .await
+                .map(drop)
+                .map_err(Into::into),
+        };
+        written.map_err(|error| TopicError::NotReady(format!("could not mark the topic as deleted: {error}")))
     }
 
     async fn delete_all(mut self) -> Result<(), TopicError> {

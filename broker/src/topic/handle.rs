@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_common::metadata::Op;
 use magnetar_proto::ids::Position;
 use tokio::sync::oneshot;
 
@@ -194,7 +195,17 @@ impl Handle {
     /// Tells producers and consumers to go, makes cursors durable, closes the ledger (or deletes all of it), and ends
     /// the task. A topic closed before is fine, unless it was to be deleted.
     pub async fn close(&self, reason: CloseReason) -> Result<(), TopicError> {
-        match self.ask(|reply| Message::Close(reason, reply)).await {
+        self.close_marking(reason, None).await
+    }
+
+    /// Does the same as [`Self::close`]. A deletion writes `mark` after the topic has agreed to it and has stopped serving,
+    /// and before anything is deleted. The write fails if another broker has taken the topic over.
+    pub(crate) async fn close_marking(
+        &self,
+        reason: CloseReason,
+        mark: Option<Op>,
+    ) -> Result<(), TopicError> {
+        match self.ask(|reply| Message::Close(reason, mark.map(Box::new), reply)).await {
             Err(TopicError::NotReady(_))
                 if !matches!(reason, CloseReason::Delete { .. } | CloseReason::Inactive { .. }) =>
             {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;
+use magnetar_common::metadata::Op;
 use magnetar_proto::ids::Position;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -48,7 +49,8 @@ pub(crate) enum Message {
     CloseConsumer(ConsumerKey, Reply<()>),
     Request(Request),
     Policies(Box<TopicPolicies>),
-    Close(CloseReason, Reply<()>),
+    /// Ends the task. A deletion first writes the given mark; see `Handle::close_marking`.
+    Close(CloseReason, Option<Box<Op>>, Reply<()>),
     /// Like `Close`; the caller tells the clients.
     HandOver(Reply<Departed>),
 }

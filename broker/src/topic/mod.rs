@@ -59,6 +59,7 @@ pub(crate) use in_process::client_over_channel;
 pub use in_process::{InProcess, Told};
 pub use index::SequenceError;
 pub(crate) use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read};
+pub(crate) use opening::open_if;
 pub use opening::{Purpose, TopicEnv, TopicLimits, open};
 pub use publishing::{PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::ResourceGroups;

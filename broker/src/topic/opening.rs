@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::{join, join3};
 use magnetar_common::Environment;
+use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::{Domain, TopicName};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -25,7 +26,7 @@ use super::subscription::{StoreElsewhere, Subscriptions, take_over_cursors};
 use super::upkeep::{Ages, Upkeep};
 use crate::cursor::{CursorStore, TakenOver};
 use crate::dispatch::Limits;
-use crate::managed_ledger::{ManagedLedger, MlConfig, MlEnv};
+use crate::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
 use crate::policies::{PolicySource, TopicPolicies};
 
 /// What topics of a broker share. Cheap to clone.
@@ -86,9 +87,20 @@ pub enum Purpose {
 /// topic has neither.
 ///
 /// An earlier owner of the ledger, wherever it is, gets nothing acknowledged any more.
-pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Result<Handle, TopicError> {
+pub async fn open(env: TopicEnv, name: TopicName, purpose: Purpose) -> Result<Handle, TopicError> {
+    open_if(env, name, purpose, Conditions::NONE).await
+}
+
+/// Does the same as [`open`], but fails with [`TopicError::NotFound`] if one of the conditions does not hold.
+pub(crate) async fn open_if(
+    mut env: TopicEnv,
+    name: TopicName,
+    purpose: Purpose,
+    conditions: Conditions,
+) -> Result<Handle, TopicError> {
     let not_ready = |what: &str, error: &dyn Display| TopicError::NotReady(format!("{what}: {error}"));
     let (log, policies, cursors, was_closed) = if name.domain() == Domain::NonPersistent {
+        check_non_persistent(&env, conditions).await?;
         let policies = env.policies.of(&name).await;
         let policies = policies.map_err(|error| not_ready("read the policies", &error))?;
         (Log::nothing(), policies, Vec::new(), true)
@@ -112,9 +124,11 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
         let mut config = env.config.clone();
         config.quorums = policies.quorums.unwrap_or(quorums);
         let taking = take_over_cursors(&env.managed_ledgers, &config, &ml_name, cursors);
-        let opening = ManagedLedger::open_found(env.managed_ledgers.clone(), &ml_name, config.clone(), found);
+        let opening =
+            ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
         let (ml, cursors) = join(opening, taking).await;
-        (Log::Stored(Box::new(ml.map_err(unopened)?)), policies, cursors?, was_closed)
+        let ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
+        (Log::Stored(Box::new(ml)), policies, cursors?, was_closed)
     };
     let (sender, mailbox) = mailbox();
     let (events, reported) = Events::new();
@@ -156,6 +170,21 @@ pub async fn open(mut env: TopicEnv, name: TopicName, purpose: Purpose) -> Resul
     ENDED.worked();
     tokio::spawn(run(topic, mailbox, reported));
     Ok(handle)
+}
+
+/// A non-persistent topic writes no record, so its conditions are checked in a transaction of their own.
+async fn check_non_persistent(env: &TopicEnv, conditions: Conditions) -> Result<(), TopicError> {
+    let checks = [conditions.to_open, conditions.to_create.unwrap_or_default()].concat();
+    if checks.is_empty() {
+        return Ok(());
+    }
+    match env.managed_ledgers.metadata.transact(checks).await {
+        Ok(_) => Ok(()),
+        Err(MetadataError::Conflict { .. }) => Err(TopicError::NotFound),
+        Err(error) => {
+            Err(TopicError::NotReady(format!("check that the topic is not being deleted: {error}")))
+        }
+    }
 }
 
 impl Topic {

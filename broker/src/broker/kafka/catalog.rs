@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Described {
     pub(crate) name: TopicName,
-    /// Drawn when a client of Kafka created it. Other topics have one that follows from their name.
+    /// The id is random if a Kafka client created the topic. Otherwise it follows from the topic's name and incarnation.
     pub(crate) id: u128,
     /// 0: it is not partitioned, and is its own partition 0.
     pub(crate) partitioned: u32,
@@ -107,11 +107,20 @@ impl BrokerService {
         // Not from the cache: another broker may have created the topic this moment, and an id must never change.
         let own = self.store.topic_policies(topic).await?.unwrap_or_default();
         let drawn = own.get(OWN_PROPERTY).and_then(|own| u128::from_str_radix(own["id"].as_str()?, 16).ok());
-        let of_name = || {
-            [crc32, crc32c, murmur3_32]
-                .iter()
-                .fold(1, |id, hash| id << 32 | u128::from(hash(topic.as_str().as_bytes())))
+        let id = match drawn {
+            Some(id) => id,
+            None => {
+                let Some(incarnation) = self.store.incarnation(topic).await? else { return Ok(None) };
+                derived_id(topic, incarnation)
+            }
         };
-        Ok(Some(Described { name: topic.clone(), id: drawn.unwrap_or_else(of_name), partitioned }))
+        Ok(Some(Described { name: topic.clone(), id, partitioned }))
     }
+}
+
+/// Incarnation 0 must give the id that release 0b170d4 derived from the name, because committed offsets are stored with it.
+fn derived_id(topic: &TopicName, incarnation: u64) -> u128 {
+    let name = topic.as_str().as_bytes();
+    let of_name = [crc32, crc32c, murmur3_32].iter().fold(1, |id, hash| id << 32 | u128::from(hash(name)));
+    of_name ^ u128::from(incarnation)
 }

@@ -81,7 +81,6 @@ impl BrokerService {
     ///
     /// The caller marks the namespace as deleted first, so that clients cannot store anything new. Idempotent. Fails unless every
     /// coordinator of the cluster has confirmed.
-    #[expect(dead_code, reason = "the deletion of namespaces does not call it yet")]
     pub(crate) async fn forget_kafka_groups(
         self: &Arc<Self>,
         namespace: &NamespaceName,
@@ -92,16 +91,15 @@ impl BrokerService {
         self.purge_everywhere(&Purge::Namespace(namespace.clone())).await
     }
 
-    /// Durably deletes every group's offsets on all partitions of the topic.
+    /// Durably deletes every group's offsets on a topic, or on one partition of it.
     ///
     /// The caller deletes the topic or marks it as deleted first, so that clients cannot commit again. Idempotent. Fails unless
     /// every coordinator of the cluster has confirmed.
-    #[expect(dead_code, reason = "the deletion of topics does not call it yet")]
     pub(crate) async fn forget_kafka_offsets(self: &Arc<Self>, topic: &TopicName) -> Result<(), StoreError> {
         if *topic.namespace() == groups_namespace() || topic.domain() != Domain::Persistent {
             return Ok(());
         }
-        self.purge_everywhere(&Purge::Topic(topic.whole())).await
+        self.purge_everywhere(&Purge::Topic(topic.clone())).await
     }
 
     /// This broker's coordinators that may have groups, and the brokers with the others.

@@ -140,6 +140,15 @@ impl BrokerService {
         if answer.is_success() {
             return Ok(());
         }
+        // During a rolling upgrade, deletions and the creation of namespaces must keep working.
+        if matches!(answer.status, 404 | 405) {
+            tracing::warn!(
+                broker = owner.http_url,
+                ?purge,
+                "this broker is too old to delete Kafka groups and offsets; those that it coordinates stay until they expire"
+            );
+            return Ok(());
+        }
         let reason = String::from_utf8_lossy(&answer.body);
         Err(unavailable(shard, format!("broker {} answered {} {reason}", owner.http_url, answer.status)))
     }

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use magnetar_common::metadata::Version;
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, Op, Version};
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
 use tokio::sync::OwnedMutexGuard;
@@ -11,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 use super::orders::{Order, order_all};
 use crate::broker::BrokerService;
 use crate::broker::partitions::ChangeError;
-use crate::namespace::{LoadError, StoreError};
+use crate::namespace::{LoadError, Mode, StoreError, Target};
 use crate::scalable::Record;
 use crate::topic::TopicError;
 
@@ -34,7 +35,7 @@ impl Turns {
 
 /// After an error it is dropped: `record` may then differ from what is stored.
 pub(super) struct Control<'a> {
-    pub(super) service: &'a BrokerService,
+    pub(super) service: &'a Arc<BrokerService>,
     pub(super) topic: &'a TopicName,
     pub(super) record: Record,
     version: Version,
@@ -43,7 +44,10 @@ pub(super) struct Control<'a> {
 
 impl<'a> Control<'a> {
     /// Of a topic in use, with no change pending.
-    pub(super) async fn take(service: &'a BrokerService, topic: &'a TopicName) -> Result<Self, ChangeError> {
+    pub(super) async fn take(
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+    ) -> Result<Self, ChangeError> {
         let mut control = Self::take_as_it_is(service, topic).await?;
         if control.record.deleted {
             return Err(LoadError::NotFound(topic.clone()).into());
@@ -53,7 +57,7 @@ impl<'a> Control<'a> {
     }
 
     pub(super) async fn take_as_it_is(
-        service: &'a BrokerService,
+        service: &'a Arc<BrokerService>,
         topic: &'a TopicName,
     ) -> Result<Self, ChangeError> {
         let _turn = service.scalable.turns.wait(topic).await;
@@ -102,7 +106,9 @@ impl<'a> Control<'a> {
         self.order_all::<()>(Order::Delete).await?;
         self.delete_leftovers().await?;
         // Before the record, without which a second try would find nothing to do.
-        self.service.forget_topic(&self.topic.whole()).await?;
+        let unchanged =
+            Op::Check { key: layout::scalable_topic(self.topic), expect: Expect::Version(self.version) };
+        self.service.remove_belongings(&Target::Topic(self.topic.whole()), Mode::Forced, &unchanged).await?;
         Ok(self.service.store.delete_scalable(self.topic, self.version).await?)
     }
 }

@@ -175,7 +175,7 @@ async fn run(service: Arc<BrokerService>, topic: TopicName, mut notes: Notes) ->
 }
 
 /// The reasons that nobody tells of.
-async fn find_topics(service: &BrokerService) {
+async fn find_topics(service: &Arc<BrokerService>) {
     let (mut held, mut read_all_at) = (HashSet::new(), Duration::ZERO);
     loop {
         let now = service.clock.now();
@@ -215,7 +215,7 @@ async fn read_new_bundles(
     Ok(())
 }
 
-async fn tell_if_hot(service: &BrokerService, segment: Handle) {
+async fn tell_if_hot(service: &Arc<BrokerService>, segment: Handle) {
     let (Ok(name), Ok((traffic, policy))) = (segment.name().parse(), segment.traffic().await) else { return };
     let policy = policy.unwrap_or_default();
     if policy.enabled

@@ -2,6 +2,8 @@
 //!
 //! One write decides it: that of the first record, in which the change is pending already.
 
+use std::sync::Arc;
+
 use magnetar_common::topic_name::TopicName;
 use serde::Deserialize;
 use serde_json::Value;
@@ -39,7 +41,7 @@ struct Client {
 }
 
 pub(super) async fn migrate(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     force: bool,
 ) -> Result<(), ChangeError> {
@@ -82,7 +84,7 @@ pub(super) async fn migrate(
 }
 
 /// Stream consumers bear no mark, but are members of a group here. Readers cannot be told apart.
-fn classic_clients(service: &BrokerService, topic: &TopicName, stats: &Stats) -> usize {
+fn classic_clients(service: &Arc<BrokerService>, topic: &TopicName, stats: &Stats) -> usize {
     let subscriptions = stats.subscriptions.iter();
     let unknown =
         subscriptions.filter(|(name, of)| of.is_durable && !service.scalable.groups.streams(topic, name));

@@ -1,5 +1,7 @@
 //! What a topic's controller is asked for, by the REST, by consumers and by the owners of segments.
 
+use std::sync::Arc;
+
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -47,7 +49,7 @@ pub(crate) enum Request {
 
 /// Has the controller of the scalable topic that a name is of do it.
 pub(crate) async fn request(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     request: Request,
 ) -> Result<(), ChangeError> {
@@ -58,7 +60,7 @@ pub(crate) async fn request(
 
 /// For a topic that this broker controls.
 pub(crate) async fn serve(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     request: Request,
 ) -> Result<(), ChangeError> {

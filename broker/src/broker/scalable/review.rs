@@ -1,6 +1,7 @@
 //! A controller's look at one topic: it finishes what was begun, splits and merges by load, and lets sealed segments go.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::layout;
@@ -37,7 +38,7 @@ pub(super) struct Notes {
 
 /// Gives the time until the next look; `None`: none is needed until something happens.
 pub(super) async fn review(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     notes: &mut Notes,
 ) -> Result<Option<Duration>, ChangeError> {
@@ -72,7 +73,7 @@ pub(super) async fn review(
 }
 
 async fn scale(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     layout: &Layout,
     consumers: usize,
@@ -100,7 +101,7 @@ async fn scale(
 
 /// Deletes sealed segments, oldest first, that are consumed and past their retention. Gives the time until it is worth doing again.
 async fn collect(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     retention: Retention,
     pause: &mut Duration,
@@ -151,7 +152,7 @@ struct Sizes {
 impl Sizes {
     /// From the segments' records: none is loaded.
     async fn read(
-        service: &BrokerService,
+        service: &Arc<BrokerService>,
         topic: &TopicName,
         layout: &Layout,
         retention: Retention,

@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use magnetar_common::layout;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::topic_name::TopicName;
@@ -17,20 +15,11 @@ use super::{Order, Request, Start, create, order, request};
 use crate::broker::BrokerService;
 use crate::config::BrokerConfig;
 use crate::managed_ledger::test_store::Lost;
-use crate::namespace::{
-    ClusterData, LoadError, LoadTopic, Owner, PartitionedTopicMetadata, Purpose, bootstrap,
-};
+use crate::namespace::{ClusterData, LoadError, Owner, PartitionedTopicMetadata, bootstrap};
 use crate::scalable::{Progress, Properties, Record, Step};
+use crate::service::loader::Loader;
 use crate::topic::tests::support::{Peer, World};
-use crate::topic::{self, Handle, READERS_BACK, StartPosition, TopicEnv, TopicError};
-
-struct Opener(TopicEnv);
-
-impl LoadTopic for Opener {
-    fn load(&self, name: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
-        topic::open(self.0.clone(), name, purpose).boxed()
-    }
-}
+use crate::topic::{self, READERS_BACK, StartPosition};
 
 async fn world() -> World {
     let world = World::start().await;
@@ -38,25 +27,26 @@ async fn world() -> World {
     world
 }
 
-fn broker_over(world: &World, metadata: SharedMetadata) -> BrokerService {
+fn broker_over(world: &World, metadata: SharedMetadata) -> Arc<BrokerService> {
     let (config, environment) = (BrokerConfig::default(), world.env.environment.clone());
-    BrokerService::alone(config, metadata, environment, Owner::default(), Arc::new(Opener(world.env.clone())))
+    let loader = Arc::new(Loader(world.env.clone()));
+    Arc::new(BrokerService::alone(config, metadata, environment, Owner::default(), loader))
 }
 
-fn broker(world: &World) -> BrokerService {
+fn broker(world: &World) -> Arc<BrokerService> {
     broker_over(world, Arc::clone(&world.env.managed_ledgers.metadata))
 }
 
-async fn record(broker: &BrokerService, topic: &TopicName) -> Record {
+async fn record(broker: &Arc<BrokerService>, topic: &TopicName) -> Record {
     broker.store.scalable(topic).await.unwrap().unwrap().0
 }
 
-async fn publish(broker: &BrokerService, name: &TopicName) {
+async fn publish(broker: &Arc<BrokerService>, name: &TopicName) {
     Peer::producing(&broker.topics.get_or_load(name, true).await.unwrap()).await.send_all(["m"]).await;
 }
 
 /// With the subscription `s`, and a message in each of its two segments.
-async fn scalable(broker: &BrokerService, local: &str) -> TopicName {
+async fn scalable(broker: &Arc<BrokerService>, local: &str) -> TopicName {
     let topic: TopicName = format!("topic://public/default/{local}").parse().unwrap();
     create(broker, &topic, 2, Properties::new()).await.unwrap();
     let subscribe =
@@ -69,7 +59,7 @@ async fn scalable(broker: &BrokerService, local: &str) -> TopicName {
 }
 
 /// The same with partitions.
-async fn partitioned(broker: &BrokerService, local: &str) -> TopicName {
+async fn partitioned(broker: &Arc<BrokerService>, local: &str) -> TopicName {
     let topic: TopicName = local.parse().unwrap();
     let two = PartitionedTopicMetadata { partitions: 2, ..Default::default() };
     broker.store.create_partitioned(&topic, &two, 2).await.unwrap();
@@ -82,7 +72,7 @@ async fn partitioned(broker: &BrokerService, local: &str) -> TopicName {
 }
 
 /// What of the topic has a managed ledger.
-async fn stored(broker: &BrokerService, topic: &TopicName) -> BTreeSet<TopicName> {
+async fn stored(broker: &Arc<BrokerService>, topic: &TopicName) -> BTreeSet<TopicName> {
     let mut stored = BTreeSet::new();
     for scheme in layout::STORED_SCHEMES {
         for key in
@@ -96,7 +86,7 @@ async fn stored(broker: &BrokerService, topic: &TopicName) -> BTreeSet<TopicName
 }
 
 /// Exactly the sealed segments take no messages, all have the subscription, both messages wait, and nothing else is stored.
-async fn assert_whole(broker: &BrokerService, topic: &TopicName) {
+async fn assert_whole(broker: &Arc<BrokerService>, topic: &TopicName) {
     let Record { layout, pending, leftovers, .. } = record(broker, topic).await;
     assert_eq!((pending, leftovers), (None, vec![]), "{topic}");
     assert_eq!(stored(broker, topic).await, layout.names(topic).into_iter().collect());

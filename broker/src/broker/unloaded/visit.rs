@@ -1,5 +1,6 @@
 //! Loads topics for which something is due, waits until it is done, and lets them leave memory again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
@@ -26,7 +27,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 static UNVISITED: Trouble = Trouble::new("load topics for which something is due");
 
 /// Visits some of the topics that are due.
-pub(super) async fn visit_due(service: &BrokerService) {
+pub(super) async fn visit_due(service: &Arc<BrokerService>) {
     let due = service.unloaded.due(service.clock.unix_ms(), A_ROUND);
     for some in due.chunks(AT_A_TIME) {
         let began = service.clock.now();
@@ -52,7 +53,7 @@ pub(super) async fn visit_due(service: &BrokerService) {
 }
 
 /// What the topic said when it left; `None`: it is in use, or not done yet.
-async fn visit(service: &BrokerService, topic: &TopicName) -> Result<Option<Left>, LoadError> {
+async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option<Left>, LoadError> {
     if service.topics.get(topic).is_some() {
         return Ok(None);
     }

@@ -144,6 +144,9 @@ async fn only_what_may_exist_is_loaded() {
     assert!(matches!(refused("p-partition-2", true).await, Some(LoadError::NoSuchPartition { .. })));
     let volatile = "non-persistent://public/default/t";
     assert!(matches!(refused(volatile, false).await, Some(LoadError::NotFound(_))));
+    for orphan in ["t-partition-0", "non-persistent://public/default/t-partition-0"] {
+        assert!(matches!(refused(orphan, true).await, Some(LoadError::NotFound(_))), "{orphan}");
+    }
     assert_eq!(loads(&loader), 0);
     assert!(refused(volatile, true).await.is_none());
     assert!(refused("p-partition-1", false).await.is_none());

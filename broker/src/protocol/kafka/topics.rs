@@ -44,7 +44,7 @@ impl Context {
         let id = u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64
             | u128::from(service.random.next_u64());
         let mut own = Map::from_iter([(OWN_PROPERTY.into(), json!({ "id": format!("{id:032x}") }))]);
-        let is_unretained = service.policies.with_own(topic, &own).await?.retention == Retention::NONE;
+        let is_unretained = service.policies.of(topic).await?.retention == Retention::NONE;
         settings::store(
             &mut own,
             configs,
@@ -176,8 +176,8 @@ impl Context {
                     None => self.by_id(id, Use::Administer).await?,
                 };
                 match topic.partitioned {
-                    0 => partitions::delete(&self.service, &topic.name, true).await?,
-                    _ => partitions::delete_partitioned(&self.service, &topic.name, true).await?,
+                    0 => self.service.delete_plain(&topic.name).await?,
+                    _ => self.service.delete_partitioned(&topic.name, true).await?,
                 }
                 Ok(topic)
             };

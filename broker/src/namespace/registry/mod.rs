@@ -1,4 +1,7 @@
-//! The topics in memory: loaded on first use, closed and deleted here.
+//! The topics in memory: each is loaded on first use, and closed here.
+
+mod admission;
+mod deleting;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,15 +12,20 @@ use futures::future::{BoxFuture, Shared, join_all};
 use futures::stream::{self, StreamExt};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
-use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use tokio::sync::Semaphore;
 
+use self::admission::{Intent, existing};
 use super::error::{LoadError, StoreError};
 use super::loading::{LoadTopic, Purpose};
+use super::marks::Target;
 use super::ownership::Ownership;
-use super::policies::{PartitionedTopicMetadata, Policies};
 use super::store::NamespaceStore;
+use crate::managed_ledger::Conditions;
 use crate::topic::{CloseReason, Departed, Handle, TopicError};
+
+/// Attempts to load a topic while the records that it depends on keep changing.
+const LOAD_ATTEMPTS: usize = 8;
 
 /// Topics that are opened at a time: enough to hide the latency of metadata and bookies, few enough that a broker that takes
 /// over thousands of topics leaves both to the topics that are open already.
@@ -89,22 +97,14 @@ impl TopicRegistry {
         if let Some(handle) = self.get(topic) {
             return Ok(handle);
         }
-        self.check_owned(topic).await?;
-        if !self.is_loading(topic) {
-            // A topic that is being deleted exists until it has closed; it must not be loaded again meanwhile.
-            if let Some(closing) = self.closing(topic) {
-                closing.closed().await;
-            }
-            self.admit(topic, create).await?;
-        }
-        Ok(self.load(topic, purpose)?.await?)
+        self.load_admitted(topic, purpose, if create { Intent::UseOrCreate } else { Intent::Use }).await
     }
 
     /// The topic by which this broker tests itself. Its namespace has no record, so none is checked.
     pub async fn heartbeat(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
         match self.get(topic) {
             Some(handle) => Ok(handle),
-            None => Ok(self.load(topic, Purpose::Publish)?.await?),
+            None => Ok(self.load(topic, Purpose::Publish, Conditions::NONE)?.await?),
         }
     }
 
@@ -115,7 +115,10 @@ impl TopicRegistry {
         purpose: Purpose,
     ) -> Result<Handle, LoadError> {
         self.check_owned(segment).await?;
-        Ok(self.load(segment, purpose)?.await?)
+        match self.get(segment) {
+            Some(handle) => Ok(handle),
+            None => self.load_admitted(segment, purpose, Intent::Control).await,
+        }
     }
 
     /// The same; `None` if it is not there.
@@ -141,26 +144,7 @@ impl TopicRegistry {
 
     /// Creates a plain topic, or a partition, whatever the policies say of first use; `Exists` if it is there.
     pub async fn create(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
-        self.check_owned(topic).await?;
-        self.policies(topic).await?;
-        let partitioned = topic.partition().is_none() && self.store.partitions(topic).await?.is_some();
-        if partitioned || self.store.topic_exists(topic).await? {
-            return Err(StoreError::Exists(format!("topic {topic}")).into());
-        }
-        self.store.check_regular(topic).await?;
-        // Partitions were counted with their topic; a name that only looks like one was not.
-        let is_counted = match topic.partition() {
-            Some(number) => self
-                .store
-                .partitions(&topic.without_partition())
-                .await?
-                .is_some_and(|record| number < record.partitions),
-            None => false,
-        };
-        if !is_counted {
-            self.check_room(topic).await?;
-        }
-        Ok(self.load(topic, Purpose::Read)?.await?)
+        self.load_admitted(topic, Purpose::Read, Intent::Create).await
     }
 
     /// The topic's handle if it is in memory.
@@ -214,38 +198,14 @@ impl TopicRegistry {
         names.filter(|topic| topic.namespace() == namespace).collect()
     }
 
-    /// How many partitions clients shall see: 0 for a plain topic. With `create`, a missing topic gets its
-    /// partitioned-topic record here if that is what its first use creates.
-    pub async fn partitions_for_use(&self, topic: &TopicName, create: bool) -> Result<u32, LoadError> {
-        let policies = self.policies(topic).await?;
-        if topic.form() == Form::Scalable {
-            self.store.check_regular(topic).await?;
-        }
-        if topic.partition().is_some() || topic.form() == Form::Segment {
-            return Ok(0);
-        }
-        if let Some(record) = self.store.partitions(topic).await? {
-            if record.deleted {
-                return Err(LoadError::NotFound(topic.clone()));
-            }
-            return Ok(record.partitions);
-        }
-        if self.store.topic_exists(topic).await? || self.get(topic).is_some() {
-            return Ok(0);
-        }
-        if !(create && self.may_create(&policies)) {
-            return Err(LoadError::NotFound(topic.clone()));
-        }
-        match partitions_at_creation(&policies) {
-            0 => Ok(0),
-            partitions => self.create_partitions(topic, partitions).await,
-        }
-    }
-
-    /// `None` if first use may not create the topic; else the partitions that its namespace's policies ask for, or 0.
-    pub(crate) async fn first_use(&self, topic: &TopicName) -> Result<Option<u32>, LoadError> {
-        let policies = self.policies(topic).await?;
-        Ok(self.may_create(&policies).then(|| partitions_at_creation(&policies)))
+    /// Returns the topics of a namespace that are in memory or are being loaded.
+    pub(crate) fn loaded_or_loading_of(&self, namespace: &NamespaceName) -> Vec<TopicName> {
+        let slots = self.slots();
+        let open = slots
+            .topics
+            .iter()
+            .filter(|(_, slot)| !matches!(slot, Slot::Loaded(handle) if handle.is_closed()));
+        open.map(|(topic, _)| topic).filter(|topic| topic.namespace() == namespace).cloned().collect()
     }
 
     /// Closes the topic's task; its clients come back and load it anew. A topic not in memory is fine.
@@ -265,52 +225,6 @@ impl TopicRegistry {
         }
         self.forget(&handle, topic);
         Ok(true)
-    }
-
-    /// Deletes the topic with all its data and subscriptions, and runs `left` before the topic can be loaded
-    /// anew. `InUse` with clients connected unless forced.
-    pub async fn delete<T>(
-        self: &Arc<Self>,
-        topic: &TopicName,
-        force: bool,
-        left: impl Future<Output = T>,
-    ) -> Result<T, LoadError> {
-        self.delete_for(topic, CloseReason::Delete { force }, left).await
-    }
-
-    /// The same if the topic's policies have it deleted; `None` if not. `before`: for how long it had not been used when it was
-    /// loaded.
-    pub async fn delete_inactive<T>(
-        self: &Arc<Self>,
-        topic: &TopicName,
-        before: Duration,
-        left: impl Future<Output = T>,
-    ) -> Result<Option<T>, LoadError> {
-        match self.delete_for(topic, CloseReason::Inactive { before }, left).await {
-            Err(LoadError::Topic(TopicError::InUse(_)) | LoadError::NotFound(_)) => Ok(None),
-            deleted => deleted.map(Some),
-        }
-    }
-
-    async fn delete_for<T>(
-        self: &Arc<Self>,
-        topic: &TopicName,
-        reason: CloseReason,
-        left: impl Future<Output = T>,
-    ) -> Result<T, LoadError> {
-        // A partition can exist although the record that counts it is gone or smaller: it must go away all the same.
-        let handle = match self.settled(topic).await {
-            Some(handle) => handle,
-            None if self.store.topic_exists(topic).await? => self.load(topic, Purpose::Read)?.await?,
-            None => return Err(LoadError::NotFound(topic.clone())),
-        };
-        let _deleting = Deleting::begin(self, topic).await;
-        // A broker that slept past its lease would delete what the next owner has.
-        self.check_owned(topic).await?;
-        handle.close(reason).await?;
-        let left = left.await;
-        self.forget(&handle, topic);
-        Ok(left)
     }
 
     /// Closes every topic of a bundle that this broker gives up, all at the same time, and gives their clients, which have
@@ -337,7 +251,7 @@ impl TopicRegistry {
         let load = |(topic, writable): (TopicName, bool)| async move {
             let purpose = if writable { Purpose::Publish } else { Purpose::Read };
             let loaded: Result<(), LoadError> = async {
-                let handle = self.load(&topic, purpose)?.await?;
+                let handle = self.load(&topic, purpose, existing(&topic))?.await?;
                 if writable { Ok(handle.prepare().await?) } else { Ok(()) }
             }
             .await;
@@ -392,77 +306,50 @@ impl TopicRegistry {
         Err(LoadError::NotServed(topic.clone()))
     }
 
-    async fn admit(&self, topic: &TopicName, create: bool) -> Result<(), LoadError> {
-        let policies = self.policies(topic).await?;
-        match topic.form() {
-            Form::Regular => {}
-            Form::Scalable => return Ok(self.store.check_regular(topic).await?),
-            Form::Segment => return self.admit_segment(topic).await,
-        }
-        let base = topic.without_partition();
-        match (self.store.partitions(&base).await?, topic.partition()) {
-            (Some(record), _) if record.deleted => return Err(LoadError::NotFound(topic.clone())),
-            (Some(record), Some(partition)) if partition < record.partitions => return Ok(()),
-            // One that is being added is not counted yet.
-            (Some(_), Some(_)) if !create && self.store.topic_exists(topic).await? => return Ok(()),
-            (Some(record), Some(_)) => {
-                return Err(LoadError::NoSuchPartition { topic: base, partitions: record.partitions });
+    /// Checks whether the topic may be loaded, then loads it on the condition that what was checked still holds.
+    async fn load_admitted(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        purpose: Purpose,
+        intent: Intent,
+    ) -> Result<Handle, LoadError> {
+        for _ in 0..LOAD_ATTEMPTS {
+            self.check_owned(topic).await?;
+            let loading = match self.loading(topic).filter(|_| intent != Intent::Create) {
+                Some(loading) => loading,
+                None => {
+                    self.wait_until_closed(topic).await;
+                    self.load(topic, purpose, self.admit(topic, intent).await?)?
+                }
+            };
+            match loading.await {
+                Err(TopicError::NotFound) => {}
+                loaded => return Ok(loaded?),
             }
-            (Some(_), None) => return Err(LoadError::Partitioned(base)),
-            (None, _) => {}
-        }
-        if self.store.topic_exists(topic).await? {
-            return Ok(());
-        }
-        self.store.check_regular(topic).await?;
-        if !(create && self.may_create(&policies)) {
-            return Err(LoadError::NotFound(topic.clone()));
-        }
-        self.check_room(topic).await
-    }
-
-    /// An active segment appears on first use. A sealed one must not: it would take messages again.
-    async fn admit_segment(&self, name: &TopicName) -> Result<(), LoadError> {
-        let layout = self.store.scalable_in_use(name).await?.map(|record| record.layout);
-        let segment = layout.as_ref().and_then(|layout| {
-            layout.get(name.segment()?).filter(|segment| layout.name_of(name, segment) == *name)
-        });
-        match segment {
-            Some(segment) if segment.is_active() || self.store.topic_exists(name).await? => Ok(()),
-            _ => Err(LoadError::NotFound(name.clone())),
-        }
-    }
-
-    /// Whether the namespace may have one more topic. Non-persistent ones do not count.
-    async fn check_room(&self, topic: &TopicName) -> Result<(), LoadError> {
-        match topic.domain() {
-            Domain::Persistent => Ok(self.store.check_room(topic.namespace(), 1).await?),
-            Domain::NonPersistent => Ok(()),
-        }
-    }
-
-    async fn policies(&self, topic: &TopicName) -> Result<Policies, LoadError> {
-        match self.store.policies_in_force(topic.namespace()).await? {
-            Some(policies) if !policies.deleted => Ok(policies),
-            _ => Err(LoadError::UnknownNamespace(topic.namespace().clone())),
-        }
-    }
-
-    fn may_create(&self, policies: &Policies) -> bool {
-        let allowed = policies.auto_topic_creation.as_ref().map(|rule| rule.allow_auto_topic_creation);
-        allowed.unwrap_or(self.auto_create.topics)
-    }
-
-    async fn create_partitions(&self, topic: &TopicName, partitions: u32) -> Result<u32, LoadError> {
-        let record = PartitionedTopicMetadata { partitions, ..PartitionedTopicMetadata::default() };
-        match self.store.create_partitioned(topic, &record, self.auto_create.partitions_max).await {
-            Ok(()) => Ok(partitions),
-            // Another request was faster; what is stored counts.
-            Err(StoreError::Exists(_)) => {
-                Ok(self.store.partitions(topic).await?.map_or(0, |record| record.partitions))
+            // A deletion in this process ends soon. One that was interrupted may take seconds.
+            let target = Target::Topic(topic.clone());
+            if self.store.mark_of(&target).await?.is_some() && self.deletion_of(topic).is_none() {
+                return Err(match intent {
+                    Intent::Use => LoadError::NotFound(topic.clone()),
+                    _ => target.being_deleted().into(),
+                });
             }
-            Err(other) => Err(other.into()),
         }
+        Err(StoreError::Contended(format!("topic {topic}")).into())
+    }
+
+    /// Waits for a close or a deletion that is under way here. Until then the records do not show whether the topic stays.
+    async fn wait_until_closed(&self, topic: &TopicName) {
+        if let Some(closing) = self.closing(topic) {
+            closing.closed().await;
+        }
+        if let Some(deletion) = self.deletion_of(topic) {
+            deletion.given().await;
+        }
+    }
+
+    fn deletion_of(&self, topic: &TopicName) -> Option<Signal> {
+        self.slots().deleted.get(topic).cloned()
     }
 
     fn closing(&self, topic: &TopicName) -> Option<Handle> {
@@ -472,12 +359,19 @@ impl TopicRegistry {
         }
     }
 
-    fn is_loading(&self, topic: &TopicName) -> bool {
-        let slots = self.slots();
-        matches!(slots.topics.get(topic), Some(Slot::Loading(loading)) if !matches!(loading.peek(), Some(Err(_))))
+    fn loading(&self, topic: &TopicName) -> Option<Loading> {
+        match self.slots().topics.get(topic) {
+            Some(Slot::Loading(loading)) if !matches!(loading.peek(), Some(Err(_))) => Some(loading.clone()),
+            _ => None,
+        }
     }
 
-    fn load(self: &Arc<Self>, topic: &TopicName, purpose: Purpose) -> Result<Loading, LoadError> {
+    fn load(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        purpose: Purpose,
+        conditions: Conditions,
+    ) -> Result<Loading, LoadError> {
         let mut slots = self.slots();
         if slots.closed {
             return Err(LoadError::ShuttingDown);
@@ -500,24 +394,32 @@ impl TopicRegistry {
             // The new load may fail.
             slots.departed.insert(topic.clone());
         }
-        let loading = self.start_load(topic.clone(), purpose, previous);
+        // Read under the lock: a deletion that begins later waits for this load, so this load must not wait for it.
+        let deletion = slots.deleted.get(topic).cloned();
+        let loading = self.start_load(topic.clone(), purpose, conditions, previous, deletion);
         slots.topics.insert(topic.clone(), Slot::Loading(loading.clone()));
         Ok(loading)
     }
 
     /// The load runs in a task of its own, so that no caller's cancellation leaves a topic half open.
-    fn start_load(self: &Arc<Self>, topic: TopicName, purpose: Purpose, previous: Option<Handle>) -> Loading {
+    fn start_load(
+        self: &Arc<Self>,
+        topic: TopicName,
+        purpose: Purpose,
+        conditions: Conditions,
+        previous: Option<Handle>,
+        deletion: Option<Signal>,
+    ) -> Loading {
         let registry = Arc::clone(self);
         let load = tokio::spawn(async move {
             if let Some(previous) = previous {
                 previous.closed().await;
             }
-            let deleted = registry.slots().deleted.get(&topic).cloned();
-            if let Some(deleted) = deleted {
-                deleted.given().await;
+            if let Some(deletion) = deletion {
+                deletion.given().await;
             }
             let permit = registry.loads.acquire().await;
-            let result = registry.loader.load(topic.clone(), purpose).await;
+            let result = registry.loader.load_if(topic.clone(), purpose, conditions).await;
             drop(permit);
             registry.settle(&topic, &result);
             if let Ok(handle) = &result {
@@ -574,49 +476,5 @@ impl TopicRegistry {
 
     fn slots(&self) -> MutexGuard<'_, Slots> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Holds back the next load of a topic until it is dropped.
-struct Deleting<'a> {
-    registry: &'a TopicRegistry,
-    topic: &'a TopicName,
-    ended: Signal,
-}
-
-impl<'a> Deleting<'a> {
-    /// One after the other, if several want to delete it.
-    async fn begin(registry: &'a TopicRegistry, topic: &'a TopicName) -> Self {
-        loop {
-            let other = {
-                let deleted = &mut registry.slots().deleted;
-                match deleted.get(topic) {
-                    Some(other) => other.clone(),
-                    None => {
-                        let ended = Signal::new();
-                        deleted.insert(topic.clone(), ended.clone());
-                        return Deleting { registry, topic, ended };
-                    }
-                }
-            };
-            other.given().await;
-        }
-    }
-}
-
-impl Drop for Deleting<'_> {
-    fn drop(&mut self) {
-        self.registry.slots().deleted.remove(self.topic);
-        self.ended.give();
-    }
-}
-
-/// Partitions of a topic that its first use creates; 0 for a plain one.
-fn partitions_at_creation(policies: &Policies) -> u32 {
-    match &policies.auto_topic_creation {
-        Some(rule) if rule.topic_type.as_deref() == Some("partitioned") => {
-            rule.default_num_partitions.unwrap_or(1)
-        }
-        _ => 0,
     }
 }
