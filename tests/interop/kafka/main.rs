@@ -24,6 +24,11 @@ fn topics_are_administered_and_keep_what_their_configuration_says() -> Result<()
 }
 
 #[test]
+fn a_deletion_leaves_nothing_behind_while_clients_are_connected() -> Result<()> {
+    run("deletion", etcd::program().map(drop))
+}
+
+#[test]
 fn a_role_of_kafkas_does_no_more_than_it_may() -> Result<()> {
     run("rights", Ok(()))
 }
