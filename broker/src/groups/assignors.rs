@@ -37,17 +37,7 @@ impl Assignor {
 
     /// A share for each member, which is given with its topics and its share so far.
     pub(super) fn assign(self, members: &[(&[Subscribed], &Partitions)]) -> Vec<Partitions> {
-        // Members learn of more partitions one after the other.
-        let mut topics = BTreeMap::<u128, (i32, Vec<usize>)>::new();
-        for (member, topic) in members
-            .iter()
-            .enumerate()
-            .flat_map(|(at, (topics, _))| topics.iter().map(move |topic| (at, topic)))
-        {
-            let (partitions, readers) = topics.entry(topic.id).or_default();
-            *partitions = topic.partitions.max(*partitions);
-            readers.push(member);
-        }
+        let topics = readers_by_topic(members);
         let mut shares = vec![Partitions::new(); members.len()];
         match self {
             Assignor::Range => topics
@@ -59,6 +49,38 @@ impl Assignor {
     }
 }
 
+/// The partition count of each topic, and the positions of the members that subscribe to it.
+type Readers = BTreeMap<u128, (i32, Vec<usize>)>;
+
+fn readers_by_topic(members: &[(&[Subscribed], &Partitions)]) -> Readers {
+    let mut topics = Readers::new();
+    for (member, (subscribed, _)) in members.iter().enumerate() {
+        for topic in *subscribed {
+            let (partitions, readers) = topics.entry(topic.id).or_default();
+            // Members learn of more partitions one after the other.
+            *partitions = topic.partitions.max(*partitions);
+            readers.push(member);
+        }
+    }
+    topics
+}
+
+fn may_read(topics: &Readers, member: usize, (id, number): (u128, i32)) -> bool {
+    topics.get(&id).is_some_and(|(partitions, readers)| {
+        (0..*partitions).contains(&number) && readers.binary_search(&member).is_ok()
+    })
+}
+
+/// Returns true if the shares give every subscribed partition to exactly one of its subscribers, and contain nothing else.
+pub(super) fn is_complete(members: &[(&[Subscribed], &Partitions)]) -> bool {
+    let topics = readers_by_topic(members);
+    let mut seen = Partitions::new();
+    let is_valid = members.iter().enumerate().all(|(member, (_, share))| {
+        share.iter().all(|partition| may_read(&topics, member, *partition) && seen.insert(*partition))
+    });
+    is_valid && seen.len() == topics.values().map(|(partitions, _)| *partitions as usize).sum::<usize>()
+}
+
 fn range(id: u128, partitions: i32, readers: &[usize], shares: &mut [Partitions]) {
     let (mut numbers, count) = (0..partitions, partitions as usize);
     for (rank, member) in readers.iter().enumerate() {
@@ -67,17 +89,12 @@ fn range(id: u128, partitions: i32, readers: &[usize], shares: &mut [Partitions]
     }
 }
 
-fn uniform(
-    topics: &BTreeMap<u128, (i32, Vec<usize>)>,
-    members: &[(&[Subscribed], &Partitions)],
-    shares: &mut [Partitions],
-) {
+fn uniform(topics: &Readers, members: &[(&[Subscribed], &Partitions)], shares: &mut [Partitions]) {
     let mut owners = BTreeMap::new();
     for (member, (_, before)) in members.iter().enumerate() {
-        let may_keep = |(id, number): &&(u128, i32)| {
-            topics.get(id).is_some_and(|(partitions, readers)| {
-                number < partitions && readers.binary_search(&member).is_ok()
-            })
+        // Shares overlap if a coordinator died while it stored them.
+        let may_keep = |partition: &&(u128, i32)| {
+            may_read(topics, member, **partition) && !owners.contains_key(*partition)
         };
         shares[member] = before.iter().filter(may_keep).copied().collect();
         owners.extend(shares[member].iter().map(|partition| (*partition, member)));

@@ -11,14 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_proto::kafka::Code;
 
+use super::assignors::Subscribed;
+use super::embedded::{self, PROTOCOL_TYPE};
 use super::group::{MEMBERS_MAX, MemberDescription, Who};
 use super::outbox::{Outbox, Reply};
 
 /// A group that was empty waits until no member has come for so long: they mostly start together.
 pub(super) const QUIET: Duration = Duration::from_millis(500);
 
-/// What all members tell of themselves. With the leader's assignment it must fit one record.
-const METADATA_BYTES_MAX: usize = 2 << 20;
+/// Maximum size of the metadata of all members. With the leader's assignment it must fit one record.
+pub(super) const METADATA_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
@@ -49,6 +51,8 @@ pub(crate) struct Join {
     pub(crate) protocol_type: String,
     /// By preference, each with what it tells the leader.
     pub(crate) protocols: Vec<(String, Bytes)>,
+    /// The existing topics among [`Self::topic_names`], ordered by id. Only a group of the consumer protocol needs them.
+    pub(crate) topics: Option<Vec<Subscribed>>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -91,6 +95,8 @@ pub(super) struct Member {
     pub(super) expires: Duration,
     /// It must have asked for its share by then.
     pub(super) sync_by: Option<Duration>,
+    /// The member's epoch when the group was downgraded. It is the member's generation until the next rebalance completes.
+    pub(super) consumer_epoch: Option<i32>,
     pub(super) joining: Option<Reply<Joined>>,
     pub(super) syncing: Option<Reply<Synced>>,
 }
@@ -107,9 +113,7 @@ impl Member {
 
     fn told_bytes(&self) -> usize {
         let texts = self.client_id.len() + self.instance.as_ref().map_or(0, String::len);
-        size_of::<Member>()
-            + 2 * texts
-            + self.protocols.iter().map(|(name, metadata)| 64 + name.len() + metadata.len()).sum::<usize>()
+        size_of::<Member>() + 2 * texts + protocols_bytes(&self.protocols)
     }
 
     pub(super) fn refuse(&mut self, code: Code, out: &mut Outbox) {
@@ -204,8 +208,7 @@ impl Classic {
         if join.protocol_type.is_empty() || !is_of_type || !join.protocols.iter().any(is_common) {
             return Err(Code::InconsistentGroupProtocol);
         }
-        let own_bytes: usize =
-            join.protocols.iter().map(|(name, metadata)| 64 + name.len() + metadata.len()).sum();
+        let own_bytes = protocols_bytes(&join.protocols);
         if others().count().max(self.reserved.len()) >= MEMBERS_MAX
             || others().map(Member::told_bytes).sum::<usize>() + own_bytes > METADATA_BYTES_MAX
         {
@@ -256,7 +259,10 @@ impl Classic {
     /// Any request of a member of this generation is a sign of life.
     pub(super) fn hear(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
         self.check_member(who)?;
-        let member = self.members.get_mut(&who.member).filter(|_| who.generation == self.generation);
+        let member = self
+            .members
+            .get_mut(&who.member)
+            .filter(|member| who.generation == member.consumer_epoch.unwrap_or(self.generation));
         let member = member.ok_or(Code::IllegalGeneration)?;
         member.expires = now + member.session;
         Ok(member)
@@ -273,12 +279,12 @@ impl Classic {
     pub(super) fn sync(&mut self, mut sync: SyncRequest, reply: Reply<Synced>, out: &mut Outbox) {
         let differs = |told: &Option<String>, known: &str| told.as_ref().is_some_and(|told| told != known);
         let refusal = match self.state {
+            State::Preparing { .. } => Some(Code::RebalanceInProgress),
             _ if differs(&sync.protocol_type, &self.protocol_type)
                 || differs(&sync.protocol, &self.protocol) =>
             {
                 Some(Code::InconsistentGroupProtocol)
             }
-            State::Preparing { .. } => Some(Code::RebalanceInProgress),
             _ => None,
         };
         match self.hear(&sync.who, out.now).and_then(|member| refusal.map_or(Ok(member), Err)) {
@@ -354,7 +360,7 @@ impl Classic {
     }
 
     /// Begins a rebalance unless joins are being collected.
-    fn prepare(&mut self, out: &mut Outbox) {
+    pub(super) fn prepare(&mut self, out: &mut Outbox) {
         let until = self.rebalance_end(out.now);
         self.state = match self.state {
             State::Preparing { .. } => return,
@@ -389,6 +395,7 @@ impl Classic {
             return;
         }
         (self.generation, self.protocol) = (self.generation.wrapping_add(1).max(1), self.vote());
+        self.members.values_mut().for_each(|member| member.consumer_epoch = None);
         if !joined.contains(&self.leader) {
             self.leader = joined.first().cloned().unwrap_or_default();
         }
@@ -487,15 +494,12 @@ impl Classic {
     }
 }
 
-/// A consumer's metadata begins with a version and its topics.
+pub(super) fn protocols_bytes(protocols: &[(String, Bytes)]) -> usize {
+    protocols.iter().map(|(name, metadata)| 64 + name.len() + metadata.len()).sum()
+}
+
 fn subscribed(protocol_type: &str, metadata: &Bytes) -> Option<Vec<String>> {
-    use magnetar_proto::kafka::primitives::{read_i16, read_i32, read_string};
-    let rest = &mut metadata.clone();
-    read_i16(rest).ok().filter(|_| protocol_type == "consumer")?;
-    let topics = (0..read_i32(rest).ok()?).map(|_| Some(read_string(rest).ok()?.to_string()));
-    let mut topics = topics.collect::<Option<Vec<_>>>()?;
-    topics.sort();
-    Some(topics)
+    embedded::subscribed_topics(metadata).filter(|_| protocol_type == PROTOCOL_TYPE)
 }
 
 /// The rest of a consumer's metadata, such as the partitions that it has, differs after a restart.

@@ -1,29 +1,33 @@
 //! The consumer protocol (KIP-848): the coordinator assigns, and each member follows by its heartbeats. No IO.
 //!
-//! A partition is given to a member only when the one before has said that it let go, or is gone. Members are not stored: they
-//! join the next coordinator anew.
+//! A partition is given to a member only when its previous owner has reported that it released the partition, or is gone. Members
+//! are stored, so this also holds when the coordinator restarts. Classic members of such a group are served by `mixed`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use magnetar_proto::kafka::Code;
 
-use super::assignors::{Assignor, Partitions, Subscribed};
+use super::assignors::{self, Assignor, Partitions, Subscribed};
 use super::group::{MEMBERS_MAX, MemberDescription, Who};
 
-/// Kafka's default.
+/// Kafka's default session timeout.
 pub(super) const SESSION: Duration = Duration::from_secs(45);
 
-/// Between heartbeats, while all have their shares and while they are on their way.
+/// Heartbeat intervals while the group is stable, and while partitions move.
 const AT_REST: Duration = Duration::from_secs(3);
 const IN_MOTION: Duration = Duration::from_millis(250);
 
-/// Of all topics that one member reads.
-const PARTITIONS_MAX: i32 = 10_000;
+/// Maximum number of partitions in all topics that one member reads.
+pub(super) const PARTITIONS_MAX: usize = 10_000;
 
-const JOINS: i32 = 0;
+/// Maximum size of one member's topic names. With `PARTITIONS_MAX` it keeps the member's record well below the size of an entry.
+const NAMES_BYTES_MAX: usize = 1 << 20;
+
+/// Member epochs with a special meaning. A static member pauses when it leaves and will come back.
+pub(super) const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
-/// A static member, which comes back.
 const PAUSES: i32 = -2;
 
 /// Topics as a member names them.
@@ -33,7 +37,10 @@ pub(crate) struct Subscription {
     pub(crate) pattern: String,
 }
 
-/// `None` is what has not changed.
+/// Topic names with their topics. The value is `None` if the topic does not exist.
+pub(crate) type ResolvedTopics = BTreeMap<String, Option<Subscribed>>;
+
+/// A ConsumerGroupHeartbeat request. A field that is `None` has not changed.
 #[derive(Default)]
 pub(crate) struct Beat {
     /// The generation is the member's epoch.
@@ -43,48 +50,109 @@ pub(crate) struct Beat {
     pub(crate) rebalance: Option<Duration>,
     pub(crate) assignor: Option<Assignor>,
     pub(crate) subscription: Subscription,
-    /// What that comes to now, ordered by id.
+    /// The topics that the subscription matches now, ordered by id.
     pub(crate) topics: Vec<Subscribed>,
     pub(crate) owned: Option<Partitions>,
+    /// The topics of the current members, if this request joins a classic group.
+    pub(crate) classic_topics: ResolvedTopics,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct BeatResponse {
     pub(crate) epoch: i32,
     pub(crate) interval: Duration,
-    /// `None`: as before.
+    /// The assignment is `None` if it has not changed.
     pub(crate) assignment: Option<Partitions>,
 }
 
+/// Everything that a member has reported about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Profile {
+    pub(super) instance: Option<String>,
+    pub(super) client_id: String,
+    pub(super) host: String,
+    pub(super) session: Duration,
+    pub(super) rebalance: Duration,
+    pub(super) assignor: Option<Assignor>,
+    pub(super) subscription: Subscription,
+    /// The topics are ordered by id.
+    pub(super) topics: Vec<Subscribed>,
+    /// The protocols of a classic member's last JoinGroup. Empty for a member of the consumer protocol.
+    pub(super) protocols: Vec<(String, Bytes)>,
+}
+
+/// A member holds `assigned` and `revoked`. No partition is held by two members, or is in two targets.
 #[derive(Default)]
-struct Member {
-    /// The last one, with what the earlier ones have said.
-    beat: Beat,
-    epoch: i32,
-    /// An answer with the new one may have been lost.
-    former_epoch: i32,
-    target: Partitions,
-    assigned: Partitions,
-    /// What it was told to let go of, and by when.
-    revoked: Option<(Partitions, Duration)>,
-    expires: Duration,
+pub(super) struct Member {
+    pub(super) profile: Profile,
+    pub(super) epoch: i32,
+    /// The member still uses this epoch if the response with the new one was lost.
+    pub(super) former_epoch: i32,
+    pub(super) target: Partitions,
+    pub(super) assigned: Partitions,
+    /// Partitions that the member was asked to release.
+    pub(super) revoked: Partitions,
+    /// The end of its session. This field and those below are not stored.
+    pub(super) expires: Duration,
+    /// The member is removed unless it releases `revoked` by then. A classic member must also join and sync by then.
+    pub(super) due: Option<Duration>,
+    /// This coordinator has sent the member its assignment. The last response of the previous one may have been lost.
+    pub(super) is_informed: bool,
+}
+
+impl Profile {
+    pub(super) fn check_size(&self) -> Result<(), Code> {
+        let partitions: usize =
+            self.topics.iter().map(|topic| topic.partitions.unsigned_abs() as usize).sum();
+        let names_bytes: usize = self.names().map(|name| 2 + name.len()).sum();
+        if partitions > PARTITIONS_MAX || names_bytes > NAMES_BYTES_MAX {
+            return Err(Code::GroupMaxSizeReached);
+        }
+        Ok(())
+    }
+
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.subscription.names.iter().chain(self.topics.iter().map(|topic| &topic.name))
+    }
 }
 
 impl Member {
-    fn deadline(&self) -> Duration {
-        self.revoked.as_ref().map_or(self.expires, |(_, by)| self.expires.min(*by))
+    pub(super) fn is_classic(&self) -> bool {
+        !self.profile.protocols.is_empty()
+    }
+
+    /// Starts the timeouts of a member that was stored, or that was in a classic group.
+    pub(super) fn resumed(self, now: Duration) -> Self {
+        let due = (!self.revoked.is_empty()).then(|| now + self.profile.rebalance);
+        Member { expires: now + self.profile.session, due, ..self }
     }
 
     fn holds(&self, partition: &(u128, i32)) -> bool {
-        self.assigned.contains(partition)
-            || self.revoked.as_ref().is_some_and(|(revoked, _)| revoked.contains(partition))
+        self.assigned.contains(partition) || self.revoked.contains(partition)
+    }
+
+    fn deadline(&self) -> Duration {
+        self.due.map_or(self.expires, |due| self.expires.min(due))
+    }
+
+    fn bytes(&self) -> usize {
+        let Profile { client_id, subscription, protocols, .. } = &self.profile;
+        let texts = self.profile.names().chain([client_id, &subscription.pattern]).map(String::len);
+        let protocols = protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
+        size_of::<Member>()
+            + 96 * self.target.len()
+            + texts.chain(protocols).map(|bytes| 64 + bytes).sum::<usize>()
     }
 }
 
 #[derive(Default)]
 pub(super) struct Consumers {
     pub(super) epoch: i32,
-    members: BTreeMap<String, Member>,
+    pub(super) members: BTreeMap<String, Member>,
+    /// Ids of the members that were changed or removed since the group was last stored.
+    pub(super) changed: BTreeSet<String>,
+    /// The epoch in the group's record. `None` if that record does not describe a consumer group yet.
+    pub(super) stored_epoch: Option<i32>,
 }
 
 impl Consumers {
@@ -93,123 +161,232 @@ impl Consumers {
     }
 
     pub(super) fn subscription(&self, member: &str) -> Subscription {
-        self.members.get(member).map(|member| member.beat.subscription.clone()).unwrap_or_default()
+        self.members.get(member).map(|member| member.profile.subscription.clone()).unwrap_or_default()
     }
 
-    pub(super) fn heartbeat(&mut self, mut beat: Beat, now: Duration) -> Result<Told, Code> {
-        let (id, epoch) = (beat.who.member.clone(), beat.who.generation);
+    pub(super) fn heartbeat(&mut self, beat: Beat, now: Duration) -> Result<BeatResponse, Code> {
+        let (who, owned) = (&beat.who, &beat.owned);
+        let (id, epoch) = (&who.member, who.generation);
         if epoch < JOINS {
-            return self.leave(&beat.who).map(|()| Told {
-                epoch,
-                interval: Duration::ZERO,
-                assignment: None,
-            });
+            self.leave(who)?;
+            return Ok(BeatResponse { epoch, interval: Duration::ZERO, assignment: None });
         }
-        if beat.topics.iter().map(|topic| i64::from(topic.partitions)).sum::<i64>() > PARTITIONS_MAX.into() {
-            return Err(Code::GroupMaxSizeReached);
+        let known = self.members.get(id);
+        if known.is_some_and(Member::is_classic) {
+            return Err(Code::UnknownMemberId);
         }
-        let is_new = epoch == JOINS && self.admit(&beat.who)?;
-        let member = self.members.get_mut(&id).ok_or(Code::UnknownMemberId)?;
-        let missed_answer = epoch == member.former_epoch
-            && beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
-        if epoch != JOINS && epoch != member.epoch && !missed_answer {
-            return Err(Code::FencedMemberEpoch);
-        }
-        // After an error a member tells everything again, and must be told everything.
-        let is_full = epoch != member.epoch || beat.rebalance.is_some();
-        let has_let_go = |(revoked, _): &mut (Partitions, _)| {
-            epoch == JOINS || beat.owned.as_ref().is_some_and(|owned| owned.is_disjoint(revoked))
+        let known = known.map(|member| &member.profile);
+        let profile = Profile {
+            instance: known.map_or(&who.instance, |known| &known.instance).clone(),
+            client_id: beat.client_id,
+            host: beat.host,
+            session: SESSION,
+            rebalance: beat.rebalance.or(known.map(|known| known.rebalance)).unwrap_or(SESSION),
+            assignor: beat.assignor.or(known.and_then(|known| known.assignor)),
+            subscription: beat.subscription,
+            topics: beat.topics,
+            protocols: Vec::new(),
         };
-        member.revoked.take_if(has_let_go);
-        beat.rebalance = beat.rebalance.or(member.beat.rebalance);
-        beat.assignor = beat.assignor.or(member.beat.assignor);
-        beat.who.instance = member.beat.who.instance.take().or(beat.who.instance);
-        let is_changed = is_new || beat.topics != member.beat.topics || beat.assignor != member.beat.assignor;
-        (member.beat, member.expires) = (Beat { owned: None, ..beat }, now + SESSION);
-        if is_changed {
-            self.assign();
+        profile.check_size()?;
+        let is_new = if epoch == JOINS {
+            self.check_released(who)?;
+            self.admit(id, &who.instance)?
+        } else {
+            self.check_epoch(who, owned.as_ref())?;
+            false
+        };
+        let member = self.members.get_mut(id).expect("it was admitted or checked");
+        member.expires = now + SESSION;
+        // After an error a member sends all fields again, and needs its whole assignment.
+        let is_full = epoch != member.epoch || beat.rebalance.is_some() || !member.is_informed;
+        member.is_informed = true;
+        let is_behind = epoch != JOINS && epoch != member.epoch;
+        self.update(id, profile, is_new);
+        // A member that joins owns nothing.
+        let has_moved = if epoch == JOINS {
+            self.reconcile_idle(id, &Partitions::new(), now)
+        } else {
+            owned.iter().for_each(|owned| self.release(id, owned));
+            self.reconcile(id, now)
+        };
+        if is_behind {
+            // This response can be lost too.
+            self.members.get_mut(id).expect("it was found").former_epoch = epoch;
         }
-        let has_moved = self.reconcile(&id, now);
-        let (member, interval) = (&self.members[&id], if self.is_at_rest() { AT_REST } else { IN_MOTION });
-        Ok(Told {
+        let member = &self.members[id];
+        Ok(BeatResponse {
             epoch: member.epoch,
-            interval,
+            interval: if self.is_at_rest() { AT_REST } else { IN_MOTION },
             assignment: (is_full || has_moved).then(|| member.assigned.clone()),
         })
     }
 
-    /// True for a new member. A static one takes the place that its former self has left.
-    fn admit(&mut self, who: &Who) -> Result<bool, Code> {
-        let holder = self
-            .members
-            .iter()
-            .find(|(_, member)| who.instance.is_some() && member.beat.who.instance == who.instance);
-        match holder.map(|(id, member)| (id.clone(), member.epoch)) {
-            Some((id, epoch)) if epoch != PAUSES && id != who.member => Err(Code::UnreleasedInstanceId),
-            Some((id, _)) => {
-                let member = self.members.remove(&id).expect("it was found");
-                self.members.insert(who.member.clone(), Member { epoch: JOINS, ..member });
-                Ok(false)
+    /// Returns the member, unless its instance id belongs to another member now.
+    pub(super) fn member(&self, who: &Who) -> Result<&Member, Code> {
+        if self.holder(&who.instance).is_some_and(|(id, _)| *id != who.member) {
+            return Err(Code::FencedInstanceId);
+        }
+        self.members.get(&who.member).ok_or(Code::UnknownMemberId)
+    }
+
+    pub(super) fn holder(&self, instance: &Option<String>) -> Option<(&String, &Member)> {
+        instance.as_ref()?;
+        self.members.iter().find(|(_, member)| member.profile.instance == *instance)
+    }
+
+    fn check_epoch(&self, who: &Who, owned: Option<&Partitions>) -> Result<(), Code> {
+        let member = self.member(who)?;
+        let missed_response = who.generation == member.former_epoch
+            && owned.is_some_and(|owned| owned.iter().all(|partition| member.holds(partition)));
+        if who.generation == member.epoch || missed_response { Ok(()) } else { Err(Code::FencedMemberEpoch) }
+    }
+
+    /// A static member of the consumer protocol must pause before it is replaced. A classic one stops without notice.
+    fn check_released(&self, who: &Who) -> Result<(), Code> {
+        match self.holder(&who.instance) {
+            Some((id, member)) if *id != who.member && member.epoch != PAUSES && !member.is_classic() => {
+                Err(Code::UnreleasedInstanceId)
             }
-            None if self.members.contains_key(&who.member) => Ok(false),
-            None if self.members.len() >= MEMBERS_MAX => Err(Code::GroupMaxSizeReached),
-            None => Ok(self.members.insert(who.member.clone(), Member::default()).is_none()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true for a new member. A static member takes over the partitions of the member that has its instance id.
+    pub(super) fn admit(&mut self, id: &str, instance: &Option<String>) -> Result<bool, Code> {
+        let holder = self.holder(instance).map(|(holder, _)| holder.clone());
+        if self.members.contains_key(id) {
+            return if holder.is_none_or(|holder| holder == id) {
+                Ok(false)
+            } else {
+                Err(Code::FencedInstanceId)
+            };
+        }
+        let replaced = holder.as_ref().and_then(|holder| self.members.remove(holder));
+        if self.members.len() >= MEMBERS_MAX {
+            return Err(Code::GroupMaxSizeReached);
+        }
+        let is_new = replaced.is_none();
+        self.members.insert(id.into(), Member { epoch: JOINS, due: None, ..replaced.unwrap_or_default() });
+        self.changed.extend(holder.into_iter().chain([id.into()]));
+        Ok(is_new)
+    }
+
+    /// Replaces a member's profile, and computes new targets if the change affects them.
+    pub(super) fn update(&mut self, id: &str, profile: Profile, is_new: bool) {
+        let known = &mut self.members.get_mut(id).expect("the caller has found the member").profile;
+        let affects_targets = is_new || profile.topics != known.topics || profile.assignor != known.assignor;
+        if *known != profile {
+            *known = profile;
+            self.changed.insert(id.into());
+        }
+        if affects_targets {
+            self.assign();
         }
     }
 
     /// An operator names a static member by its instance alone.
     pub(super) fn leave(&mut self, who: &Who) -> Result<(), Code> {
-        let is_named = |id: &str, member: &Member| match who.member.is_empty() {
-            true => who.instance.is_some() && member.beat.who.instance == who.instance,
-            false => id == who.member,
+        let id = if who.member.is_empty() {
+            self.holder(&who.instance).ok_or(Code::UnknownMemberId)?.0.clone()
+        } else {
+            self.member(who)?;
+            who.member.clone()
         };
-        let (id, member) =
-            self.members.iter_mut().find(|(id, member)| is_named(id, member)).ok_or(Code::UnknownMemberId)?;
-        if who.generation == PAUSES && member.beat.who.instance.is_some() {
-            (member.epoch, member.former_epoch, member.revoked) = (PAUSES, LEAVES, None);
-            return Ok(());
+        let member = self.members.get_mut(&id).expect("it was found");
+        if who.generation == PAUSES && member.profile.instance.is_some() && !member.is_classic() {
+            (member.epoch, member.former_epoch, member.due) = (PAUSES, LEAVES, None);
+            member.revoked.clear();
+        } else {
+            self.members.remove(&id);
+            self.assign();
         }
-        let id = id.clone();
-        self.members.remove(&id);
-        self.assign();
+        self.changed.insert(id);
         Ok(())
     }
 
     fn assignor(&self) -> Assignor {
-        let votes =
-            |assignor| self.members.values().filter(|member| member.beat.assignor == Some(assignor)).count();
+        let votes = |assignor| {
+            self.members.values().filter(|member| member.profile.assignor == Some(assignor)).count()
+        };
         if votes(Assignor::Range) > votes(Assignor::Uniform) { Assignor::Range } else { Assignor::Uniform }
     }
 
-    fn assign(&mut self) {
-        let members =
-            Vec::from_iter(self.members.values().map(|member| (&member.beat.topics[..], &member.target)));
-        let shares = self.assignor().assign(&members);
-        self.members.values_mut().zip(shares).for_each(|(member, share)| member.target = share);
+    fn targets(&self) -> Vec<(&[Subscribed], &Partitions)> {
+        self.members.values().map(|member| (&member.profile.topics[..], &member.target)).collect()
+    }
+
+    /// Computes new targets, in a new epoch.
+    pub(super) fn assign(&mut self) {
+        let targets = self.assignor().assign(&self.targets());
+        for ((id, member), target) in self.members.iter_mut().zip(targets) {
+            if member.target != target {
+                member.target = target;
+                self.changed.insert(id.clone());
+            }
+        }
         self.epoch = self.epoch.wrapping_add(1).max(1);
     }
 
-    /// One step of a member towards its target. True if its assignment has changed.
+    /// Computes new targets unless each subscribed partition is in the target of exactly one of its subscribers.
+    pub(super) fn repair_targets(&mut self) {
+        if !assignors::is_complete(&self.targets()) {
+            self.assign();
+        }
+    }
+
+    /// Ends a revocation if the member owns none of the revoked partitions.
+    fn release(&mut self, id: &str, owned: &Partitions) {
+        let member = self.members.get_mut(id).expect("the caller has found the member");
+        if !member.revoked.is_empty() && member.revoked.is_disjoint(owned) {
+            member.revoked.clear();
+            member.due = None;
+            self.changed.insert(id.into());
+        }
+    }
+
+    /// Like [`Self::reconcile`], for a member that has no assignment in flight: it reads `owned` and nothing else until it gets the
+    /// response. Any other partition can be taken from it at once.
+    pub(super) fn reconcile_idle(&mut self, id: &str, owned: &Partitions, now: Duration) -> bool {
+        self.release(id, owned);
+        let Member { assigned, target, .. } =
+            self.members.get_mut(id).expect("the caller has found the member");
+        let unused =
+            assigned.extract_if(.., |partition| !target.contains(partition) && !owned.contains(partition));
+        if unused.count() > 0 {
+            self.changed.insert(id.into());
+        }
+        self.reconcile(id, now)
+    }
+
+    /// Moves a member one step towards its target. Returns true if its assignment has changed.
     fn reconcile(&mut self, id: &str, now: Duration) -> bool {
         let member = &self.members[id];
-        if member.revoked.is_some() {
+        if !member.revoked.is_empty() {
             return false;
         }
-        let is_free = |partition: &&(u128, i32)| !self.members.values().any(|other| other.holds(partition));
-        let gained = Vec::from_iter(member.target.difference(&member.assigned).filter(is_free).copied());
+        let gained = Vec::from_iter(
+            member.target.difference(&member.assigned).filter(|one| self.is_free(one)).copied(),
+        );
         let member = self.members.get_mut(id).expect("it was found");
-        let lost: Partitions =
+        member.revoked =
             member.assigned.extract_if(.., |partition| !member.target.contains(partition)).collect();
-        // One that has just joined has nothing to let go of.
-        if !lost.is_empty() && member.epoch != JOINS {
-            member.revoked = Some((lost, now + member.beat.rebalance.unwrap_or(SESSION)));
+        let has_moved = !member.revoked.is_empty() || !gained.is_empty();
+        if has_moved || member.epoch != self.epoch {
+            self.changed.insert(id.into());
+        }
+        if !member.revoked.is_empty() {
+            member.due = Some(now + member.profile.rebalance);
             return true;
         }
         if member.epoch != self.epoch {
             member.former_epoch = std::mem::replace(&mut member.epoch, self.epoch);
         }
-        member.assigned.extend(&gained);
-        !gained.is_empty()
+        member.assigned.extend(gained);
+        has_moved
+    }
+
+    pub(super) fn is_free(&self, partition: &(u128, i32)) -> bool {
+        !self.members.values().any(|member| member.holds(partition))
     }
 
     fn is_at_rest(&self) -> bool {
@@ -219,11 +396,13 @@ impl Consumers {
     }
 
     pub(super) fn check_commit(&self, who: &Who) -> Result<(), Code> {
-        let member = self.members.get(&who.member).ok_or(Code::UnknownMemberId)?;
-        // The commit may have crossed the answer with the next epoch, and by that step the member has lost nothing.
-        let is_current = who.generation == member.epoch
-            || (who.generation == member.former_epoch && who.generation > JOINS);
-        if is_current { Ok(()) } else { Err(Code::StaleMemberEpoch) }
+        let member = self.member(who)?;
+        // The commit may have crossed the response with the next epoch, and in that step the member has lost nothing.
+        if who.generation == member.epoch || (who.generation == member.former_epoch && who.generation > JOINS)
+        {
+            return Ok(());
+        }
+        Err(if member.is_classic() { Code::IllegalGeneration } else { Code::StaleMemberEpoch })
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
@@ -231,46 +410,46 @@ impl Consumers {
     }
 
     pub(super) fn on_timer(&mut self, now: Duration) {
-        if self.members.extract_if(.., |_, member| member.deadline() <= now).count() > 0 {
+        let expired = Vec::from_iter(self.members.extract_if(.., |_, member| member.deadline() <= now));
+        if !expired.is_empty() {
+            self.changed.extend(expired.into_iter().map(|(id, _)| id));
             self.assign();
         }
     }
 
     pub(super) fn topics(&self) -> Vec<String> {
-        self.members.values().flat_map(|member| &member.beat.topics).map(|topic| topic.name.clone()).collect()
+        self.members
+            .values()
+            .flat_map(|member| &member.profile.topics)
+            .map(|topic| topic.name.clone())
+            .collect()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let bytes = |member: &Member| {
-            let Beat { subscription, topics, client_id, .. } = &member.beat;
-            let names = subscription
-                .names
-                .iter()
-                .chain(topics.iter().map(|topic| &topic.name))
-                .chain([client_id, &subscription.pattern]);
-            size_of::<Member>() + 96 * member.target.len() + names.map(|name| 64 + name.len()).sum::<usize>()
-        };
-        self.members.values().map(bytes).sum()
+        self.members.values().map(Member::bytes).sum()
     }
 
-    /// The group's state and assignor, and its members.
+    /// Returns the group's state, its assignor and its members.
     pub(super) fn describe(&self) -> (&'static str, &'static str, Vec<MemberDescription>) {
         let describe = |(id, member): (&String, &Member)| MemberDescription {
             id: id.clone(),
-            instance: member.beat.who.instance.clone(),
-            client_id: member.beat.client_id.clone(),
-            host: member.beat.host.clone(),
+            instance: member.profile.instance.clone(),
+            client_id: member.profile.client_id.clone(),
+            host: member.profile.host.clone(),
+            is_classic: member.is_classic(),
             epoch: member.epoch,
-            subscription: member.beat.subscription.clone(),
-            topics: member.beat.topics.clone(),
+            subscription: member.profile.subscription.clone(),
+            topics: member.profile.topics.clone(),
             assigned: member.assigned.clone(),
             target: member.target.clone(),
             ..Default::default()
         };
-        let state = match self.is_at_rest() {
-            _ if self.is_empty() => "Empty",
-            true => "Stable",
-            false => "Reconciling",
+        let state = if self.is_empty() {
+            "Empty"
+        } else if self.is_at_rest() {
+            "Stable"
+        } else {
+            "Reconciling"
         };
         (state, self.assignor().name(), self.members.iter().map(describe).collect())
     }

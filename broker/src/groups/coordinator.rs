@@ -3,7 +3,7 @@
 //! No answer leaves before everything that preceded it is durable. The task ends with the first write that fails, or when its
 //! topic closes; whatever waits is then told to look for the coordinator again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -14,13 +14,14 @@ use magnetar_proto::kafka::record::Record;
 use magnetar_proto::kafka::{Code, batch};
 use tokio::sync::{mpsc, oneshot};
 
+use super::assignors::Subscribed;
 use super::classic::{Join, Joined, SyncRequest, Synced};
-use super::consumer::{Beat, Subscription, Told};
+use super::consumer::{Beat, BeatResponse, JOINS, Subscription};
 use super::group::{Committed, Description, Partition, Who};
 use super::outbox::{Answer, Reply};
 use super::purge::{LastPurge, Purge};
 use super::table::Table;
-use super::{GroupName, SHARDS, records};
+use super::{GroupName, SHARDS, migration, records};
 use crate::topic::{
     self, AddProducer, Format, InProcess, ProducerKey, Publish, Read, TopicError, conversion,
 };
@@ -35,6 +36,15 @@ const BATCH_BYTES: usize = 1 << 20;
 const UNSTORED_BYTES_MAX: usize = 8 << 20;
 
 type Request = Box<dyn FnOnce(&mut Table) + Send>;
+
+/// The names that must be resolved before a heartbeat of the consumer protocol is served.
+#[derive(Default)]
+pub(crate) struct HeartbeatContext {
+    /// The member's last subscription. A heartbeat leaves out the parts that have not changed.
+    pub(crate) subscription: Subscription,
+    /// The topics of the current members, if the heartbeat joins a classic group.
+    pub(crate) classic_topics: BTreeSet<String>,
+}
 
 /// The coordinators that run in this broker.
 #[derive(Default)]
@@ -153,7 +163,31 @@ impl Coordinator {
         self.ask(move |table, reply| table.sync(&name, sync, reply)).await
     }
 
-    pub(crate) async fn heartbeat(&self, name: GroupName, who: Who) -> Result<(), Code> {
+    /// Returns true if the group uses the consumer protocol and has members. A classic join then needs [`Join::topics`].
+    pub(crate) async fn has_consumers(&self, name: GroupName) -> Result<bool, Code> {
+        self.call(move |table| {
+            Ok(table.groups.get_mut(&name).is_some_and(|group| group.active_consumers().is_some()))
+        })
+        .await
+    }
+
+    /// Reports the topics that the names from [`Self::heartbeat`] stand for, ordered by id.
+    pub(crate) async fn refresh_topics(
+        &self,
+        name: GroupName,
+        member: String,
+        names: Vec<String>,
+        topics: Vec<Subscribed>,
+    ) -> Result<(), Code> {
+        self.call(move |table| {
+            table.refresh_topics(&name, &member, &names, topics);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns the names that the member subscribes to, if it is in a group of the consumer protocol.
+    pub(crate) async fn heartbeat(&self, name: GroupName, who: Who) -> Result<Option<Vec<String>>, Code> {
         self.call(move |table| table.heartbeat(&name, &who)).await
     }
 
@@ -165,14 +199,27 @@ impl Coordinator {
         self.call(move |table| Ok(members.into_iter().map(|who| table.leave(&name, who)).collect())).await
     }
 
-    /// What a member of the consumer protocol has asked for last.
-    pub(crate) async fn subscription(&self, name: GroupName, member: String) -> Result<Subscription, Code> {
-        let known =
-            move |table: &mut Table| Some(table.groups.get(&name)?.consumers.as_ref()?.subscription(&member));
-        self.call(move |table| Ok(known(table).unwrap_or_default())).await
+    pub(crate) async fn heartbeat_context(
+        &self,
+        name: GroupName,
+        who: Who,
+    ) -> Result<HeartbeatContext, Code> {
+        self.call(move |table| {
+            let mut context = HeartbeatContext::default();
+            let Some(group) = table.groups.get(&name) else { return Ok(context) };
+            match &group.consumers {
+                Some(consumers) => context.subscription = consumers.subscription(&who.member),
+                None if who.generation == JOINS => {
+                    context.classic_topics = migration::topic_names(&group.classic)
+                }
+                None => {}
+            }
+            Ok(context)
+        })
+        .await
     }
 
-    pub(crate) async fn consumer_heartbeat(&self, name: GroupName, beat: Beat) -> Result<Told, Code> {
+    pub(crate) async fn consumer_heartbeat(&self, name: GroupName, beat: Beat) -> Result<BeatResponse, Code> {
         let seen = self.seen.count;
         self.call(move |table| {
             table.purges.check(seen, &name, [].iter())?;
@@ -311,13 +358,16 @@ async fn load(log: &InProcess, clock: &SharedClock) -> Result<Table, TopicError>
                 ))
             };
             for Record { key, value, .. } in conversion::records(&entry).ok_or_else(foreign)? {
-                let (name, stored) =
-                    key.and_then(|key| records::read(key, value, clock.now())).ok_or_else(foreign)?;
+                let (name, stored) = key.and_then(|key| records::read(key, value)).ok_or_else(foreign)?;
                 table.restore(name, stored);
             }
             next = entry.end_index();
         }
     }
+    (table.out.now, table.out.now_ms) = (clock.now(), clock.unix_ms());
+    table.finish_restore();
+    // The first pass of the loop writes the records that the restore has produced.
+    table.deadline = table.out.now;
     Ok(table)
 }
 

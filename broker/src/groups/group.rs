@@ -1,6 +1,6 @@
 //! One group: its members by either protocol, and its offsets. No IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,9 +9,9 @@ use magnetar_proto::kafka::Code;
 
 use super::assignors::{Partitions, Subscribed};
 use super::classic::{Classic, State};
-use super::consumer::{Consumers, Subscription};
+use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member, Subscription};
 use super::outbox::Outbox;
-use super::{GroupName, records};
+use super::{GroupName, migration, records};
 
 pub(super) const MEMBERS_MAX: usize = 1_000;
 
@@ -61,6 +61,8 @@ pub(crate) struct MemberDescription {
     pub(crate) host: String,
     pub(crate) metadata: Bytes,
     pub(crate) assignment: Bytes,
+    /// The member speaks the classic protocol in a group of the consumer protocol.
+    pub(crate) is_classic: bool,
     pub(crate) epoch: i32,
     pub(crate) subscription: Subscription,
     pub(crate) topics: Vec<Subscribed>,
@@ -68,12 +70,14 @@ pub(crate) struct MemberDescription {
     pub(crate) target: Partitions,
 }
 
-/// At most one of the protocols has members.
+/// At most one of `classic` and `consumers` has members.
 #[derive(Default)]
 pub(super) struct Group {
     pub(super) classic: Classic,
-    /// `Some` from the first member of that protocol until the next one of the other.
+    /// Present from the first member of the consumer protocol until the group has classic members only.
     pub(super) consumers: Option<Consumers>,
+    /// Ids of the member records that remain after a downgrade. They describe the group until its classic record is stored.
+    downgraded: BTreeSet<String>,
     offsets: BTreeMap<Partition, Committed>,
     offsets_bytes: usize,
     /// When it was created or its last member left, in ms since 1970. `None`: it has members.
@@ -120,7 +124,47 @@ impl Group {
         self.set_offset(partition, committed);
     }
 
-    /// Who is no member may commit only while there is none.
+    /// Returns the consumer group if it has members. It then serves the requests of the classic protocol too.
+    pub(super) fn active_consumers(&mut self) -> Option<&mut Consumers> {
+        self.consumers.as_mut().filter(|consumers| !consumers.is_empty())
+    }
+
+    pub(super) fn consumer_heartbeat(&mut self, beat: Beat, out: &mut Outbox) -> Result<BeatResponse, Code> {
+        if self.consumers.is_none() && beat.who.generation == JOINS {
+            let mut consumers = migration::upgrade(&mut self.classic, &beat.classic_topics, out)?;
+            consumers.changed.append(&mut self.downgraded);
+            self.consumers = Some(consumers);
+        }
+        self.consumers.as_mut().ok_or(Code::UnknownMemberId)?.heartbeat(beat, out.now)
+    }
+
+    /// Adds the members that were read from the log, once all records have been read.
+    pub(super) fn restore_members(
+        &mut self,
+        name: &GroupName,
+        members: BTreeMap<String, Member>,
+        out: &mut Outbox,
+    ) {
+        let Some(consumers) = &mut self.consumers else {
+            // The group's record is a classic one: a conversion was interrupted, or an older release has coordinated the group.
+            return out.records.extend(members.keys().map(|id| (records::member_key(name, id), None)));
+        };
+        // The records of one event can span batches, and the coordinator may have died between two of them.
+        consumers.epoch = members.values().map(|member| member.epoch).fold(consumers.epoch, i32::max);
+        consumers.members = members;
+        consumers.repair_targets();
+    }
+
+    /// Writes the tombstones of the group and of everything in it.
+    pub(super) fn delete(mut self, name: &GroupName, out: &mut Outbox) {
+        self.classic.members.values_mut().for_each(|member| member.refuse(Code::UnknownMemberId, out));
+        self.delete_offsets(name, |_, _| true, out);
+        let members = self.consumers.iter().flat_map(|consumers| consumers.members.keys());
+        out.records.extend(members.chain(&self.downgraded).map(|id| (records::member_key(name, id), None)));
+        out.records.push((records::group_key(name), None));
+    }
+
+    /// A client that is no member may commit only while there is none.
     pub(super) fn check_commit(&mut self, who: &Who, now: Duration) -> Result<(), Code> {
         match &self.consumers {
             _ if who.generation < 0 && self.is_empty() => Ok(()),
@@ -146,14 +190,41 @@ impl Group {
         self.consumers.iter_mut().for_each(|consumers| consumers.on_timer(out.now));
     }
 
-    /// After each event: stores the members if they have come to rest, and whether there are any.
+    /// Runs after each event: stores what has changed, and downgrades a group that has only classic members left.
+    ///
+    /// The group's record decides which protocol's members count. A conversion therefore writes it after the new member records,
+    /// and before the tombstones of the old ones.
     pub(super) fn settle(&mut self, name: &GroupName, out: &mut Outbox) {
         let has_turned = self.is_empty() != self.empty_since_ms.is_some();
         if has_turned {
             self.empty_since_ms = self.is_empty().then_some(out.now_ms);
         }
-        if std::mem::take(&mut self.classic.is_changed) || (has_turned && self.consumers.is_some()) {
+        let Some(consumers) = &mut self.consumers else {
+            // A classic group is stored only when it is stable or empty.
+            if std::mem::take(&mut self.classic.is_changed) || (has_turned && self.is_empty()) {
+                out.records.push((records::group_key(name), Some(records::group_value(self))));
+                let downgraded = std::mem::take(&mut self.downgraded);
+                out.records.extend(downgraded.iter().map(|id| (records::member_key(name, id), None)));
+            }
+            return;
+        };
+        let changed = std::mem::take(&mut consumers.changed);
+        let record = |id: &String| {
+            (records::member_key(name, id), consumers.members.get(id).map(records::member_value))
+        };
+        // Tombstones come first, so that no prefix of the log shows two members with the same partitions.
+        let (removed, present): (Vec<_>, Vec<_>) =
+            changed.iter().map(record).partition(|(_, value)| value.is_none());
+        out.records.extend(removed.into_iter().chain(present));
+        if consumers.stored_epoch.replace(consumers.epoch) != Some(consumers.epoch) || has_turned {
             out.records.push((records::group_key(name), Some(records::group_value(self))));
+        }
+        let is_all_classic = |consumers: &mut Consumers| {
+            !consumers.is_empty() && consumers.members.values().all(Member::is_classic)
+        };
+        if let Some(consumers) = self.consumers.take_if(is_all_classic) {
+            self.downgraded = consumers.members.keys().cloned().collect();
+            self.classic = migration::downgrade(consumers, out);
         }
     }
 

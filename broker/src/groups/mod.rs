@@ -7,7 +7,10 @@ mod assignors;
 mod classic;
 mod consumer;
 mod coordinator;
+mod embedded;
 mod group;
+mod migration;
+mod mixed;
 mod outbox;
 mod purge;
 mod records;
@@ -21,8 +24,8 @@ use magnetar_common::topic_name::NamespaceName;
 
 pub(crate) use assignors::{Assignor, Partitions, Subscribed};
 pub(crate) use classic::{Join, Joined, SyncRequest};
-pub(crate) use consumer::{Beat, Subscription};
-pub(crate) use coordinator::{Coordinator, Coordinators};
+pub(crate) use consumer::{Beat, ResolvedTopics, Subscription};
+pub(crate) use coordinator::{Coordinator, Coordinators, HeartbeatContext};
 pub(crate) use group::{Committed, Description, MemberDescription, Partition, Who};
 pub(crate) use purge::Purge;
 

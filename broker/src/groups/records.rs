@@ -1,31 +1,53 @@
-//! What is stored of groups, in Kafka's own record formats. Groups and topics stand with their full names. No IO.
+//! The stored records of groups. Offsets and groups extend Kafka's own formats, with full names of groups and topics. No IO.
 //!
 //! ```text
-//! offset  key    1 i16 | group | topic | partition i32
-//!         value  3 i16 | offset i64 | leaderEpoch i32 | metadata | time i64 | topicId u128 (ours)
-//! group   key    2 i16 | group
-//!         value  3 i16 | protocolType | generation i32 | protocol | leader | emptySince i64 | count i32 | members
-//! member  id | instance | clientId | host | rebalanceMs i32 | sessionMs i32 | metadata | assignment
+//! offset   key    1 i16 | group | topic | partition i32
+//!          value  3 i16 | offset i64 | leaderEpoch i32 | metadata | time i64 | topicId u128
+//! group    key    2 i16 | group
+//!          value  3 i16 | protocolType | generation i32 | protocol | leader | emptySince i64 | classic members
+//!                 [| groupEpoch i32, if the group uses the consumer protocol]
+//! classic member  id | instance | clientId | host | rebalanceMs i32 | sessionMs i32 | metadata | assignment
+//! member   key    1 i16 | group | MEMBER_TOPIC followed by the encoded member id | -1 i32
+//!          value  the value of offset -1 | 0 i16 | instance | clientId | host | rebalanceMs i32 | sessionMs i32 | assignor
+//!                 | names | pattern | topics | protocols | epoch i32 | formerEpoch i32 | target | assigned | revoked
 //! ```
+//!
+//! Release 0b170d4 stops at a key or a version that it does not know, but ignores bytes at the end of a value. A member of a consumer
+//! group is therefore stored as an offset on a topic that no client can name. That release keeps such an offset, or deletes it with
+//! its group. It writes the group's record without the epoch, which marks the member records as outdated.
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use magnetar_common::topic_name::{decode, encode};
 use magnetar_proto::kafka::primitives::{read_bytes, read_nullable_string};
 
 use super::GroupName;
-use super::classic::{Classic, Member, State};
+use super::assignors::{Assignor, Partitions, Subscribed};
+use super::classic::{self, Classic, State};
+use super::consumer::{Member, Profile, Subscription};
 use super::group::{Committed, Group, Partition};
 
 const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
 const VALUE: i16 = 3;
 
-/// A record, read. `None` deletes.
+/// Kafka's clients cannot name a non-persistent topic, so no real offset has such a key.
+const MEMBER_TOPIC: &str = "non-persistent://pulsar/kafka/member-";
+const MEMBER_VALUE: i16 = 0;
+
+/// A decoded record. `None` is a tombstone.
 pub(super) enum Stored {
     Offset(Partition, Option<Committed>),
-    /// With the time since which it is empty.
-    Group(Option<(Classic, Option<u64>)>),
+    Group(Option<StoredGroup>),
+    Member(String, Option<Member>),
+}
+
+pub(super) struct StoredGroup {
+    pub(super) classic: Classic,
+    pub(super) empty_since_ms: Option<u64>,
+    /// Present if the group uses the consumer protocol.
+    pub(super) consumer_epoch: Option<i32>,
 }
 
 fn encoded(version: i16, write: impl FnOnce(&mut BytesMut)) -> Bytes {
@@ -46,12 +68,30 @@ fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-pub(super) fn offset_key(group: &GroupName, (topic, number): &Partition) -> Bytes {
+fn put_list<T>(out: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
+    out.put_u32(items.len() as u32);
+    items.iter().for_each(|item| put(out, item));
+}
+
+/// Writes each topic's id once, followed by its partition numbers.
+fn put_partitions(out: &mut BytesMut, partitions: &Partitions) {
+    let all = Vec::from_iter(partitions);
+    put_list(out, &Vec::from_iter(all.chunk_by(|one, next| one.0 == next.0)), |out, topic| {
+        out.put_u128(topic[0].0);
+        put_list(out, topic, |out, (_, number)| out.put_i32(*number));
+    });
+}
+
+fn key_of_offset(group: &GroupName, topic: &str, number: i32) -> Bytes {
     encoded(OFFSET_KEY, |out| {
         put_text(out, &*group.to_string());
-        put_text(out, topic.as_str());
-        out.put_i32(*number);
+        put_text(out, topic);
+        out.put_i32(number);
     })
+}
+
+pub(super) fn offset_key(group: &GroupName, (topic, number): &Partition) -> Bytes {
+    key_of_offset(group, topic.as_str(), *number)
 }
 
 pub(super) fn offset_value(committed: &Committed) -> Bytes {
@@ -88,31 +128,81 @@ pub(super) fn group_value(group: &Group) -> Bytes {
             put_bytes(out, member.metadata(&classic.protocol).map_or(&[], |metadata| metadata));
             put_bytes(out, &member.assignment);
         }
+        if let Some(consumers) = &group.consumers {
+            out.put_i32(consumers.epoch);
+        }
     })
 }
 
-/// `None`: it is none of ours. Members have a whole session from `now` on.
-pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>, now: Duration) -> Option<(GroupName, Stored)> {
+pub(super) fn member_key(group: &GroupName, id: &str) -> Bytes {
+    key_of_offset(group, &format!("{MEMBER_TOPIC}{}", encode(id)), -1)
+}
+
+pub(super) fn member_value(member: &Member) -> Bytes {
+    let no_offset =
+        Committed { offset: -1, leader_epoch: -1, metadata: String::new(), at_ms: 0, topic_id: 0 };
+    let mut value = BytesMut::from(offset_value(&no_offset));
+    let (out, profile) = (&mut value, &member.profile);
+    out.put_i16(MEMBER_VALUE);
+    put_text(out, profile.instance.as_deref());
+    put_text(out, &*profile.client_id);
+    put_text(out, &*profile.host);
+    out.put_u32(profile.rebalance.as_millis() as u32);
+    out.put_u32(profile.session.as_millis() as u32);
+    put_text(out, profile.assignor.map(Assignor::name));
+    put_list(out, &profile.subscription.names, |out, name| put_bytes(out, name.as_bytes()));
+    put_bytes(out, profile.subscription.pattern.as_bytes());
+    put_list(out, &profile.topics, |out, topic| {
+        out.put_u128(topic.id);
+        put_bytes(out, topic.name.as_bytes());
+        out.put_i32(topic.partitions);
+    });
+    put_list(out, &profile.protocols, |out, (name, metadata)| {
+        put_text(out, &**name);
+        put_bytes(out, metadata);
+    });
+    out.put_i32(member.epoch);
+    out.put_i32(member.former_epoch);
+    for partitions in [&member.target, &member.assigned, &member.revoked] {
+        put_partitions(out, partitions);
+    }
+    value.freeze()
+}
+
+/// Returns `None` for a record that no coordinator has written. The caller starts the members' timeouts.
+pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>) -> Option<(GroupName, Stored)> {
     let (kind, group) = (key.try_get_i16().ok()?, GroupName::parse(&text(&mut key)?)?);
     if value.as_mut().is_some_and(|value| value.try_get_i16() != Ok(VALUE)) {
         return None;
     }
-    let stored = match (kind, &mut value) {
-        (OFFSET_KEY, value) => {
-            let partition = (text(&mut key)?.parse().ok()?, key.try_get_i32().ok()?);
-            Stored::Offset(
-                partition,
-                match value {
-                    Some(value) => Some(committed(value)?),
-                    None => None,
-                },
-            )
+    let stored = match kind {
+        OFFSET_KEY => {
+            let (topic, number) = (text(&mut key)?, key.try_get_i32().ok()?);
+            match topic.strip_prefix(MEMBER_TOPIC) {
+                Some(id) => Stored::Member(decode(id)?, unless_tombstone(value, member)?),
+                None => Stored::Offset((topic.parse().ok()?, number), unless_tombstone(value, committed)?),
+            }
         }
-        (GROUP_KEY, Some(value)) => Stored::Group(Some(classic(value, now)?)),
-        (GROUP_KEY, None) => Stored::Group(None),
+        GROUP_KEY => Stored::Group(unless_tombstone(value, stored_group)?),
         _ => return None,
     };
     Some((group, stored))
+}
+
+fn unless_tombstone<T>(value: Option<Bytes>, read: fn(&mut Bytes) -> Option<T>) -> Option<Option<T>> {
+    value.map_or(Some(None), |mut value| read(&mut value).map(Some))
+}
+
+fn list<T>(rest: &mut Bytes, read: impl Fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
+    (0..rest.try_get_u32().ok()?).map(|_| read(rest)).collect()
+}
+
+fn millis(rest: &mut Bytes) -> Option<Duration> {
+    Some(Duration::from_millis(rest.try_get_u32().ok()?.into()))
+}
+
+fn long_text(rest: &mut Bytes) -> Option<String> {
+    String::from_utf8(read_bytes(rest).ok()?.to_vec()).ok()
 }
 
 fn nullable(rest: &mut Bytes) -> Option<Option<String>> {
@@ -138,29 +228,69 @@ fn committed(rest: &mut Bytes) -> Option<Committed> {
     })
 }
 
-fn classic(rest: &mut Bytes, now: Duration) -> Option<(Classic, Option<u64>)> {
+fn stored_group(rest: &mut Bytes) -> Option<StoredGroup> {
     let (protocol_type, generation, protocol, leader) =
         (text(rest)?, rest.try_get_i32().ok()?, text(rest)?, text(rest)?);
     let empty_since_ms = u64::try_from(rest.try_get_i64().ok()?).ok();
-    let mut classic = Classic { protocol_type, generation, protocol, leader, ..Classic::default() };
-    for _ in 0..rest.try_get_u32().ok()? {
-        let (id, instance, client_id, host) = (text(rest)?, nullable(rest)?, text(rest)?, text(rest)?);
-        let mut time = || Some(Duration::from_millis(rest.try_get_u32().ok()?.into()));
-        let (rebalance, session) = (time()?, time()?);
-        let (protocols, assignment) = (vec![(classic.protocol.clone(), bytes(rest)?)], bytes(rest)?);
-        let member = Member {
-            instance,
-            client_id,
-            host,
-            session,
-            rebalance,
-            protocols,
-            assignment,
-            expires: now + session,
-            ..Member::default()
+    let members = list(rest, |rest| {
+        let id = text(rest)?;
+        let member = classic::Member {
+            instance: nullable(rest)?,
+            client_id: text(rest)?,
+            host: text(rest)?,
+            rebalance: millis(rest)?,
+            session: millis(rest)?,
+            protocols: vec![(protocol.clone(), bytes(rest)?)],
+            assignment: bytes(rest)?,
+            ..classic::Member::default()
         };
-        classic.members.insert(id, member);
-        classic.state = State::Stable;
+        Some((id, member))
+    })?;
+    let state = if members.is_empty() { State::Empty } else { State::Stable };
+    let members = members.into_iter().collect();
+    let classic =
+        Classic { state, protocol_type, generation, protocol, leader, members, ..Classic::default() };
+    Some(StoredGroup { classic, empty_since_ms, consumer_epoch: rest.try_get_i32().ok() })
+}
+
+fn member(rest: &mut Bytes) -> Option<Member> {
+    committed(rest)?;
+    if rest.try_get_i16() != Ok(MEMBER_VALUE) {
+        return None;
     }
-    Some((classic, empty_since_ms))
+    let topic = |rest: &mut Bytes| {
+        Some(Subscribed {
+            id: rest.try_get_u128().ok()?,
+            name: long_text(rest)?,
+            partitions: rest.try_get_i32().ok()?,
+        })
+    };
+    let profile = Profile {
+        instance: nullable(rest)?,
+        client_id: text(rest)?,
+        host: text(rest)?,
+        rebalance: millis(rest)?,
+        session: millis(rest)?,
+        assignor: Assignor::named(&text(rest)?),
+        subscription: Subscription { names: list(rest, long_text)?, pattern: long_text(rest)? },
+        topics: list(rest, topic)?,
+        protocols: list(rest, |rest| Some((text(rest)?, bytes(rest)?)))?,
+    };
+    Some(Member {
+        profile,
+        epoch: rest.try_get_i32().ok()?,
+        former_epoch: rest.try_get_i32().ok()?,
+        target: partitions(rest)?,
+        assigned: partitions(rest)?,
+        revoked: partitions(rest)?,
+        ..Member::default()
+    })
+}
+
+fn partitions(rest: &mut Bytes) -> Option<Partitions> {
+    let topics = list(rest, |rest| {
+        let id = rest.try_get_u128().ok()?;
+        list(rest, |rest| Some((id, rest.try_get_i32().ok()?)))
+    })?;
+    Some(topics.into_iter().flatten().collect())
 }

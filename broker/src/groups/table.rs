@@ -7,12 +7,13 @@ use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto::kafka::Code;
 
 use super::GroupName;
+use super::assignors::Subscribed;
 use super::classic::{Join, Joined, SyncRequest, Synced};
-use super::consumer::{Beat, Told};
+use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member};
 use super::group::{Committed, Group, Partition, Who};
 use super::outbox::{Outbox, Reply};
 use super::purge::{History, Purge};
-use super::records::{self, Stored};
+use super::records::{Stored, StoredGroup};
 
 /// Memory for the groups of one namespace at one coordinator. Beyond it none of them takes a new member or partition.
 pub(super) const NAMESPACE_BYTES_MAX: usize = 16 << 20;
@@ -22,6 +23,8 @@ pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct Table {
     pub(super) groups: BTreeMap<GroupName, Group>,
+    /// Member records that were read from the log. Empty after [`Self::finish_restore`].
+    restored_members: HashMap<GroupName, BTreeMap<String, Member>>,
     bytes: HashMap<NamespaceName, usize>,
     /// Nothing is due before.
     pub(super) deadline: Duration,
@@ -31,10 +34,10 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Its first timer is due at once, and takes up what was restored.
     pub(super) fn new(now: Duration) -> Self {
         Table {
             groups: BTreeMap::new(),
+            restored_members: HashMap::new(),
             bytes: HashMap::new(),
             deadline: now,
             sweep_at: now + SWEEP_EVERY,
@@ -48,10 +51,37 @@ impl Table {
         let group = self.groups.entry(name.clone()).or_insert_with(|| Group::empty_since(0));
         match stored {
             Stored::Offset(partition, committed) => group.set_offset(partition, committed),
-            Stored::Group(Some(stored)) => (group.classic, group.empty_since_ms) = stored,
-            // Its offsets were deleted before.
+            Stored::Member(id, Some(member)) => {
+                _ = self.restored_members.entry(name).or_default().insert(id, member)
+            }
+            Stored::Member(id, None) => {
+                _ = self.restored_members.get_mut(&name).and_then(|all| all.remove(&id))
+            }
+            Stored::Group(Some(StoredGroup { classic, empty_since_ms, consumer_epoch })) => {
+                (group.classic, group.empty_since_ms) = (classic, empty_since_ms);
+                group.consumers = consumer_epoch.map(|epoch| Consumers {
+                    epoch,
+                    stored_epoch: Some(epoch),
+                    ..Consumers::default()
+                });
+            }
+            // Its offsets and members were deleted before.
             Stored::Group(None) => drop(self.groups.remove(&name)),
         }
+    }
+
+    /// Runs after the last stored record and before the first request. Sessions start now, however long the log took to read.
+    pub(super) fn finish_restore(&mut self) {
+        let now = self.out.now;
+        for (name, members) in std::mem::take(&mut self.restored_members) {
+            let members = members.into_iter().map(|(id, member)| (id, member.resumed(now))).collect();
+            let group = self.groups.get_mut(&name);
+            group.unwrap_or(&mut Group::default()).restore_members(&name, members, &mut self.out);
+        }
+        for member in self.groups.values_mut().flat_map(|group| group.classic.members.values_mut()) {
+            member.expires = now + member.session;
+        }
+        self.on_timer();
     }
 
     fn is_full(&self, name: &GroupName) -> bool {
@@ -76,26 +106,55 @@ impl Table {
     }
 
     pub(super) fn join(&mut self, name: &GroupName, join: Join, reply: Reply<Joined>) {
-        let is_full = self.is_full(name) && join.who.member.is_empty();
-        self.change(name, |group, out| {
-            match group.consumers.as_ref().is_some_and(|consumers| !consumers.is_empty()) {
-                true => out.answer(reply, Err(Code::InconsistentGroupProtocol)),
-                false if is_full => out.answer(reply, Err(Code::GroupMaxSizeReached)),
-                false => {
-                    group.consumers = None;
-                    group.classic.join(join, reply, out);
+        let is_full = self.is_full(name);
+        self.change(name, |group, out| match group.active_consumers() {
+            Some(consumers) if is_full && !consumers.members.contains_key(&join.who.member) => {
+                out.answer(reply, Err(Code::GroupMaxSizeReached));
+            }
+            Some(consumers) => out.answer(reply, consumers.classic_join(join, out.now)),
+            None if is_full && join.who.member.is_empty() => {
+                out.answer(reply, Err(Code::GroupMaxSizeReached))
+            }
+            None => {
+                if let Some(former) = group.consumers.take() {
+                    group.classic.generation = former.epoch;
                 }
+                group.classic.join(join, reply, out);
             }
         });
     }
 
     pub(super) fn sync(&mut self, name: &GroupName, sync: SyncRequest, reply: Reply<Synced>) {
-        self.change(name, |group, out| group.classic.sync(sync, reply, out));
+        self.change(name, |group, out| match group.active_consumers() {
+            Some(consumers) => out.answer(reply, consumers.classic_sync(sync, out.now)),
+            None => group.classic.sync(sync, reply, out),
+        });
     }
 
-    /// Only moves a deadline away.
-    pub(super) fn heartbeat(&mut self, name: &GroupName, who: &Who) -> Result<(), Code> {
-        self.groups.get_mut(name).ok_or(Code::UnknownMemberId)?.classic.heartbeat(who, self.out.now)
+    /// Returns the names for [`Self::refresh_topics`] if the member is in a group of the consumer protocol.
+    pub(super) fn heartbeat(&mut self, name: &GroupName, who: &Who) -> Result<Option<Vec<String>>, Code> {
+        let group = self.groups.get_mut(name).ok_or(Code::UnknownMemberId)?;
+        let Some(consumers) = group.active_consumers() else {
+            // This only postpones a deadline.
+            return group.classic.heartbeat(who, self.out.now).map(|()| None);
+        };
+        let outcome = consumers.classic_heartbeat(who, self.out.now);
+        self.deadline = consumers.deadline().map_or(self.deadline, |at| at.min(self.deadline));
+        outcome.map(Some)
+    }
+
+    pub(super) fn refresh_topics(
+        &mut self,
+        name: &GroupName,
+        id: &str,
+        names: &[String],
+        topics: Vec<Subscribed>,
+    ) {
+        self.change(name, |group, _| {
+            if let Some(consumers) = group.active_consumers() {
+                consumers.refresh_topics(id, names, topics);
+            }
+        });
     }
 
     pub(super) fn leave(&mut self, name: &GroupName, who: Who) -> Result<(), Code> {
@@ -105,17 +164,11 @@ impl Table {
         })
     }
 
-    pub(super) fn consumer_heartbeat(&mut self, name: &GroupName, beat: Beat) -> Result<Told, Code> {
-        if self.is_full(name) && beat.who.generation == 0 {
+    pub(super) fn consumer_heartbeat(&mut self, name: &GroupName, beat: Beat) -> Result<BeatResponse, Code> {
+        if self.is_full(name) && beat.who.generation == JOINS {
             return Err(Code::GroupMaxSizeReached);
         }
-        self.change(name, |group, out| {
-            if !group.classic.members.is_empty() {
-                return Err(Code::GroupIdNotFound);
-            }
-            group.classic.protocol_type = "consumer".into();
-            group.consumers.get_or_insert_default().heartbeat(beat, out.now)
-        })
+        self.change(name, |group, out| group.consumer_heartbeat(beat, out))
     }
 
     pub(super) fn commit(
@@ -166,15 +219,9 @@ impl Table {
 
     /// Deletes a group with its members and offsets.
     fn remove(&mut self, name: &GroupName) {
-        let Some(mut group) = self.groups.remove(name) else { return };
-        group
-            .classic
-            .members
-            .values_mut()
-            .for_each(|member| member.refuse(Code::UnknownMemberId, &mut self.out));
-        group.delete_offsets(name, |_, _| true, &mut self.out);
-        self.out.records.push((records::group_key(name), None));
+        let Some(group) = self.groups.remove(name) else { return };
         self.bytes.entry(name.namespace.clone()).and_modify(|total| *total -= group.charged_bytes);
+        group.delete(name, &mut self.out);
     }
 
     pub(super) fn purge(&mut self, purge: Purge) {

@@ -1,5 +1,8 @@
 //! The requests of the consumer protocol (KIP-848). The coordinator is told what a member's names and pattern come to.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use magnetar_proto::kafka::frame::Header;
 use magnetar_proto::kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
 use magnetar_proto::kafka::messages::consumer_group_describe_response::{
@@ -12,10 +15,13 @@ use magnetar_proto::kafka::messages::consumer_group_heartbeat_response::{
 use magnetar_proto::kafka::{Code, id_of, text, uuid};
 use regex::RegexBuilder;
 
+use super::NAMED_MAX;
 use super::context::{Context, RECENT, Use};
 use super::groups::{NAME_BYTES_MAX, client_id, distinct, millis, who};
 use super::refusal::{Refusal, told};
-use crate::groups::{Assignor, Beat, MemberDescription, Partitions, Subscribed, Subscription};
+use crate::groups::{
+    Assignor, Beat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics, Subscribed, Subscription,
+};
 
 /// Of a pattern, and of what it is compiled to.
 const PATTERN_BYTES_MAX: usize = 1_024;
@@ -69,7 +75,8 @@ impl Context {
             .server_assignor
             .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
             .transpose()?;
-        let known = coordinator.subscription(group.clone(), who.member.clone()).await?;
+        let HeartbeatContext { subscription: known, classic_topics } =
+            coordinator.heartbeat_context(group.clone(), who.clone()).await?;
         let subscription = Subscription {
             names: request
                 .subscribed_topic_names
@@ -93,8 +100,15 @@ impl Context {
             subscription,
             topics,
             owned,
+            classic_topics: self.resolve_for_upgrade(classic_topics).await?,
         };
-        let answer = coordinator.consumer_heartbeat(group, beat).await?;
+        let answer = coordinator.consumer_heartbeat(group, beat).await.map_err(|code| match code {
+            Code::GroupIdNotFound => Refusal::new(
+                code,
+                "the group cannot move to the consumer protocol: its classic members are not consumers, or depend on a custom assignor",
+            ),
+            _ => code.into(),
+        })?;
         let assignment = |share: Partitions| {
             let topics = by_topic(&share).into_iter().map(|(id, partitions)| TopicPartitions {
                 topic_id: uuid(id),
@@ -112,21 +126,54 @@ impl Context {
         })
     }
 
-    /// The topics that are there now, ordered by id.
+    /// Returns `None` if no topic has this name.
+    async fn resolve(&self, name: &str, to: Use, age_max: Duration) -> Result<Option<Subscribed>, Refusal> {
+        match self.described(name, to, age_max).await {
+            Ok(topic) => {
+                Ok(Some(Subscribed { id: topic.id, name: name.into(), partitions: topic.partitions() }))
+            }
+            Err(Refusal { code: Code::UnknownTopicOrPartition | Code::InvalidTopicException, .. }) => {
+                Ok(None)
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The caller must be allowed to see the other members' topics, because the upgraded group shows their ids and partitions.
+    async fn resolve_for_upgrade(&self, names: BTreeSet<String>) -> Result<ResolvedTopics, Refusal> {
+        if names.len() > NAMED_MAX {
+            return Err(Code::GroupMaxSizeReached.into());
+        }
+        let mut resolved = ResolvedTopics::new();
+        for name in names {
+            let topic = self.resolve(&name, Use::See, Duration::ZERO).await?;
+            resolved.insert(name, topic);
+        }
+        Ok(resolved)
+    }
+
+    /// Returns the topics that a classic leader would find under these names, ordered by id.
+    pub(super) async fn visible_topics(&self, names: &[String]) -> Result<Vec<Subscribed>, Refusal> {
+        if names.len() > NAMED_MAX {
+            return Err(Code::GroupMaxSizeReached.into());
+        }
+        let mut topics = Vec::new();
+        for name in names {
+            match self.resolve(name, Use::See, RECENT).await {
+                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {}
+                topic => topics.extend(topic?),
+            }
+        }
+        topics.sort_by_key(|topic| topic.id);
+        topics.dedup_by_key(|topic| topic.id);
+        Ok(topics)
+    }
+
+    /// Returns the existing topics that a subscription matches, ordered by id.
     async fn subscribed(&self, subscription: &Subscription) -> Result<Vec<Subscribed>, Refusal> {
         let mut topics = Vec::new();
         for name in &subscription.names {
-            match self.described(name, Use::Consume, RECENT).await {
-                Ok(topic) => topics.push(Subscribed {
-                    id: topic.id,
-                    name: name.clone(),
-                    partitions: topic.partitions(),
-                }),
-                Err(Refusal {
-                    code: Code::UnknownTopicOrPartition | Code::InvalidTopicException, ..
-                }) => {}
-                Err(refusal) => return Err(refusal),
-            }
+            topics.extend(self.resolve(name, Use::Consume, RECENT).await?);
         }
         if !subscription.pattern.is_empty() {
             let invalid = |reason: String| Refusal::new(Code::InvalidRegularExpression, reason);
@@ -173,7 +220,8 @@ impl Context {
 }
 
 fn member(member: MemberDescription) -> Member {
-    const OF_CONSUMER_PROTOCOL: i8 = 1;
+    const CLASSIC_MEMBER: i8 = 0;
+    const CONSUMER_MEMBER: i8 = 1;
     let share = |share: &Partitions| {
         let topic = |(id, partitions)| {
             let topic_name = text(&member.topics.iter().find(|topic| topic.id == id)?.name);
@@ -201,7 +249,7 @@ fn member(member: MemberDescription) -> Member {
         subscribed_topic_regex: Some(member.subscription.pattern)
             .filter(|pattern| !pattern.is_empty())
             .map(text),
-        member_type: OF_CONSUMER_PROTOCOL,
+        member_type: if member.is_classic { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
         ..Default::default()
     }
 }

@@ -28,13 +28,15 @@ use magnetar_proto::kafka::{Code, Text, text};
 
 use super::context::Context;
 use super::refusal::{Refusal, told};
-use crate::groups::{Description, GroupName, Join, Joined, MemberDescription, SyncRequest, Who};
+use crate::groups::{Coordinator, Description, GroupName, Join, Joined, MemberDescription, SyncRequest, Who};
 
 /// Kafka's are from 6 s on, which those who want a quick failover lower.
 const SESSION_MS: RangeInclusive<i32> = 1_000..=1_800_000;
 
 /// Of what a member calls itself and its protocols: they are stored.
 pub(super) const NAME_BYTES_MAX: usize = 255;
+/// An id that [`Context::member_id`] has made is shorter than this.
+const MEMBER_ID_BYTES_MAX: usize = 2 * NAME_BYTES_MAX;
 const PROTOCOLS_MAX: usize = 32;
 
 pub(super) fn who(member: &Text, instance: Option<&Text>, generation: i32) -> Who {
@@ -129,7 +131,10 @@ impl Context {
         {
             return Err(Code::InvalidRequest.into());
         }
-        let join = Join {
+        if request.member_id.as_bytes().len() > MEMBER_ID_BYTES_MAX {
+            return Err(Code::UnknownMemberId.into());
+        }
+        let mut join = Join {
             who: who(&request.member_id, request.group_instance_id.as_ref(), -1),
             fresh_id,
             takes_id_first: header.version >= 4,
@@ -145,7 +150,12 @@ impl Context {
                 .iter()
                 .map(|protocol| (protocol.name.to_string(), Bytes::copy_from_slice(&protocol.metadata)))
                 .collect(),
+            topics: None,
         };
+        if coordinator.has_consumers(group.clone()).await? {
+            let topics = self.visible_topics(&join.topic_names()).await;
+            join.topics = Some(topics.map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress))?);
+        }
         Ok(coordinator.join(group, join).await?)
     }
 
@@ -185,18 +195,30 @@ impl Context {
 
     pub(super) async fn heartbeat(&self, request: HeartbeatRequestData, _: &Header) -> HeartbeatResponseData {
         let heard = match self.coordinator(request.group_id.as_str()).await {
-            Ok((coordinator, group)) => coordinator
-                .heartbeat(
-                    group,
-                    who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id),
-                )
-                .await
-                .map_err(Refusal::from),
+            Ok((coordinator, group)) => {
+                let who = who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
+                self.classic_heartbeat(&coordinator, group, who).await
+            }
             // Its session begins anew once the group is read.
             Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => Ok(()),
             Err(refusal) => Err(refusal),
         };
         HeartbeatResponseData { error_code: told(&heard).0, ..Default::default() }
+    }
+
+    async fn classic_heartbeat(
+        &self,
+        coordinator: &Coordinator,
+        group: GroupName,
+        who: Who,
+    ) -> Result<(), Refusal> {
+        let member = who.member.clone();
+        let Some(names) = coordinator.heartbeat(group.clone(), who).await? else { return Ok(()) };
+        // If the topics cannot be read now, the member keeps its assignment until a later heartbeat.
+        if let Ok(topics) = self.visible_topics(&names).await {
+            coordinator.refresh_topics(group, member, names, topics).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn leave_group(

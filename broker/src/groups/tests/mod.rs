@@ -1,5 +1,8 @@
 //! Groups on a clock that the tests move.
 
+mod simulation;
+mod stored;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +34,10 @@ fn offset(number: i32, offset: i64, at_ms: u64) -> (Partition, Committed) {
         ("t".parse().unwrap(), number),
         Committed { offset, leader_epoch: -1, metadata: "m".into(), at_ms, topic_id: 7 },
     )
+}
+
+fn topic(partitions: i32) -> Subscribed {
+    Subscribed { id: 7, name: "t".into(), partitions }
 }
 
 impl World {
@@ -65,11 +72,21 @@ impl World {
         let out = std::mem::take(&mut self.table.out);
         self.table = Table::new(out.now);
         for (key, value) in self.log.clone() {
-            let (name, stored) = records::read(key, value, out.now).unwrap();
+            let (name, stored) = records::read(key, value).unwrap();
             self.table.restore(name, stored);
         }
         self.table.out = out;
-        self.table.on_timer();
+        self.table.finish_restore();
+        self.store();
+    }
+
+    /// Keeps the last record of each key, unless that is a tombstone.
+    fn compact(&mut self) {
+        self.store();
+        let mut seen = std::collections::HashSet::new();
+        self.log.reverse();
+        self.log.retain(|(key, value)| seen.insert(key.clone()) && value.is_some());
+        self.log.reverse();
     }
 
     /// Under its id if that is known; else it is the id that it gets.
@@ -87,6 +104,7 @@ impl World {
             rebalance: REBALANCE,
             protocol_type: "consumer".into(),
             protocols: vec![("range".into(), Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\0\0\0\0"))],
+            topics: Some(vec![topic(2)]),
         };
         let (reply, pending) = oneshot::channel();
         self.table.join(&self.name, join, reply);
@@ -120,7 +138,7 @@ impl World {
     }
 
     fn heartbeat(&mut self, id: &str, generation: i32) -> Result<(), Code> {
-        self.table.heartbeat(&self.name, &who(id, generation))
+        self.table.heartbeat(&self.name, &who(id, generation)).map(drop)
     }
 
     /// A member of the consumer protocol that reads two partitions. Gives its epoch, and its share if it is told.
@@ -128,7 +146,8 @@ impl World {
         let beat = Beat {
             who: who(id, epoch),
             rebalance: (epoch == 0).then_some(REBALANCE),
-            topics: vec![Subscribed { id: 7, name: "t".into(), partitions: 2 }],
+            topics: vec![topic(2)],
+            classic_topics: [("t".into(), Some(topic(2)))].into(),
             owned: Some(owned.iter().map(|number| (7, *number)).collect()),
             ..Beat::default()
         };
@@ -264,7 +283,6 @@ fn a_partition_has_one_owner_at_a_time() {
     assert_eq!(world.beat("a", 1, &[1]), Ok((2, None)));
     assert_eq!(world.beat("b", 2, &[]), Ok((2, Some(vec![0]))));
     assert_eq!(world.beat("a", 1, &[0, 1]), Err(Code::FencedMemberEpoch));
-    assert_eq!(world.join_as("c", None).try_recv().unwrap(), Err(Code::InconsistentGroupProtocol));
 }
 
 #[test]

@@ -1,0 +1,120 @@
+//! The subscriptions and assignments that classic consumers embed in JoinGroup and SyncGroup. No IO.
+//!
+//! ```text
+//! subscription  version i16 | topics | userData | owned partitions (from version 1) | later fields
+//! assignment    version i16 | partitions | userData
+//! partitions    count i32 | (topic | count i32 | number i32 …) …
+//! ```
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magnetar_proto::kafka::primitives::{read_i16, read_i32, read_string};
+
+use super::assignors::{Partitions, Subscribed};
+
+/// The protocol type of groups whose members use these formats.
+pub(super) const PROTOCOL_TYPE: &str = "consumer";
+
+/// Partition numbers, by the name of their topic as the member spells it.
+#[derive(Debug, Default)]
+pub(super) struct NamedPartitions(Vec<(String, Vec<i32>)>);
+
+#[derive(Debug, Default)]
+pub(super) struct ClassicSubscription {
+    /// The names are sorted.
+    pub(super) topics: Vec<String>,
+    /// The partitions that the member keeps reading during the rebalance. An eager member has none.
+    pub(super) owned: NamedPartitions,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ClassicAssignment {
+    pub(super) partitions: NamedPartitions,
+    pub(super) has_user_data: bool,
+}
+
+impl NamedPartitions {
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().map(|(name, _)| name)
+    }
+
+    /// Leaves out the topics for which `id_of` has no id.
+    pub(super) fn by_id(&self, id_of: impl Fn(&str) -> Option<u128>) -> Partitions {
+        let known = self.0.iter().filter_map(|(name, numbers)| Some((id_of(name)?, numbers)));
+        known.flat_map(|(id, numbers)| numbers.iter().map(move |number| (id, *number))).collect()
+    }
+
+    fn read(rest: &mut Bytes) -> Option<Self> {
+        read_array(rest, |rest| Some((read_name(rest)?, read_array(rest, |rest| read_i32(rest).ok())?)))
+            .map(Self)
+    }
+}
+
+impl ClassicSubscription {
+    pub(super) fn read(metadata: &Bytes) -> Option<Self> {
+        let rest = &mut metadata.clone();
+        let (version, topics) = read_head(rest)?;
+        if version < 1 {
+            return Some(Self { topics, ..Self::default() });
+        }
+        skip_user_data(rest)?;
+        Some(Self { topics, owned: NamedPartitions::read(rest)? })
+    }
+}
+
+/// Returns the sorted topics of a subscription, whatever follows them.
+pub(super) fn subscribed_topics(metadata: &Bytes) -> Option<Vec<String>> {
+    read_head(&mut metadata.clone()).map(|(_, topics)| topics)
+}
+
+impl ClassicAssignment {
+    /// An empty input is the assignment of a member that the leader has given nothing.
+    pub(super) fn read(assignment: &Bytes) -> Option<Self> {
+        if assignment.is_empty() {
+            return Some(Self::default());
+        }
+        let rest = &mut assignment.clone();
+        read_i16(rest).ok()?;
+        Some(Self { partitions: NamedPartitions::read(rest)?, has_user_data: skip_user_data(rest)? > 0 })
+    }
+}
+
+/// Encodes the partitions that belong to `topics`, in version 0, which every client reads.
+pub(super) fn write_assignment(partitions: &Partitions, topics: &[Subscribed]) -> Bytes {
+    let numbers =
+        |id| Vec::from_iter(partitions.range((id, i32::MIN)..=(id, i32::MAX)).map(|(_, number)| *number));
+    let assigned = topics.iter().map(|topic| (&topic.name, numbers(topic.id)));
+    let assigned = Vec::from_iter(assigned.filter(|(_, numbers)| !numbers.is_empty()));
+    let mut out = BytesMut::new();
+    out.put_i16(0);
+    out.put_u32(assigned.len() as u32);
+    for (name, numbers) in assigned {
+        out.put_i16(i16::try_from(name.len()).expect("the name was read from this encoding"));
+        out.put_slice(name.as_bytes());
+        out.put_u32(numbers.len() as u32);
+        numbers.into_iter().for_each(|number| out.put_i32(number));
+    }
+    out.put_i32(-1);
+    out.freeze()
+}
+
+fn read_head(rest: &mut Bytes) -> Option<(i16, Vec<String>)> {
+    let version = read_i16(rest).ok()?;
+    let mut topics = read_array(rest, read_name)?;
+    topics.sort();
+    Some((version, topics))
+}
+
+fn read_name(rest: &mut Bytes) -> Option<String> {
+    Some(read_string(rest).ok()?.to_string())
+}
+
+/// Allocates only for elements that are present, whatever the count claims.
+fn read_array<T>(rest: &mut Bytes, element: impl Fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
+    (0..read_i32(rest).ok()?).map(|_| element(rest)).collect()
+}
+
+/// Returns the length of the user data. Null counts as empty.
+fn skip_user_data(rest: &mut Bytes) -> Option<usize> {
+    let length = usize::try_from(read_i32(rest).ok()?).unwrap_or(0);
+    (length <= rest.len()).then(|| rest.split_to(length).len())
+}

@@ -1,0 +1,154 @@
+//! Classic members of a consumer group, while the group moves from one protocol to the other. No IO.
+//!
+//! The coordinator assigns, so no classic member is the leader and none waits for the others. A member's generation is its epoch.
+//! Heartbeat asks it to rejoin when its assignment must change, JoinGroup reports the partitions that it owns and moves it one step
+//! towards its target, and SyncGroup returns its assignment.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use magnetar_proto::kafka::Code;
+
+use super::assignors::Subscribed;
+use super::classic::{Join, Joined, METADATA_BYTES_MAX, SyncRequest, Synced, protocols_bytes};
+use super::consumer::{Consumers, Member, Profile, Subscription};
+use super::embedded::{self, ClassicSubscription, PROTOCOL_TYPE};
+use super::group::Who;
+
+impl Join {
+    /// Returns the topics that a consumer subscribes to, or nothing for another kind of member.
+    pub(crate) fn topic_names(&self) -> Vec<String> {
+        self.subscription().map(|subscription| subscription.topics).unwrap_or_default()
+    }
+
+    fn subscription(&self) -> Option<ClassicSubscription> {
+        let (_, metadata) = self.protocols.first().filter(|_| self.protocol_type == PROTOCOL_TYPE)?;
+        ClassicSubscription::read(metadata)
+    }
+}
+
+impl Member {
+    fn supports(&self, protocol: &str) -> bool {
+        self.profile.protocols.iter().any(|(name, _)| name == protocol)
+    }
+}
+
+impl Consumers {
+    pub(super) fn classic_join(&mut self, join: Join, now: Duration) -> Result<Joined, Code> {
+        let ClassicSubscription { topics: names, owned } =
+            join.subscription().ok_or(Code::InconsistentGroupProtocol)?;
+        self.check_protocols(&join)?;
+        let who = join.who;
+        if who.member.is_empty() && who.instance.is_none() && join.takes_id_first {
+            return Err(Code::MemberIdRequired);
+        }
+        if !who.member.is_empty() {
+            match self.classic_member(&who) {
+                // Ids are not reserved, so a new member is unknown too. A member that was removed must first drop its partitions.
+                Err(Code::UnknownMemberId)
+                    if !self.members.contains_key(&who.member)
+                        && who.instance.is_none()
+                        && owned.names().next().is_none() => {}
+                checked => _ = checked?,
+            }
+        }
+        let id = if who.member.is_empty() { join.fresh_id } else { who.member };
+        let protocol = join.protocols[0].0.clone();
+        let profile = Profile {
+            instance: self.members.get(&id).map_or(who.instance, |known| known.profile.instance.clone()),
+            client_id: join.client_id,
+            host: join.host,
+            session: join.session,
+            rebalance: join.rebalance,
+            assignor: None,
+            subscription: Subscription { names, pattern: String::new() },
+            // They are missing if the group was still a classic one when the request arrived. The client retries.
+            topics: join.topics.ok_or(Code::CoordinatorLoadInProgress)?,
+            protocols: join.protocols,
+        };
+        profile.check_size()?;
+        let is_new = self.admit(&id, &profile.instance)?;
+        let known = self.members[&id].profile.topics.iter().chain(&profile.topics);
+        let ids: HashMap<&str, u128> = known.map(|topic| (&*topic.name, topic.id)).collect();
+        let owned = owned.by_id(|name| ids.get(name).copied());
+        self.update(&id, profile, is_new);
+        self.reconcile_idle(&id, &owned, now);
+        let member = self.members.get_mut(&id).expect("it was admitted");
+        (member.expires, member.due) = (now + join.session, Some(now + join.rebalance));
+        Ok(Joined { generation: member.epoch, member_id: id, protocol, ..Joined::default() })
+    }
+
+    /// The classic members must be able to form a classic group again.
+    fn check_protocols(&self, join: &Join) -> Result<(), Code> {
+        let who = &join.who;
+        let is_other = |(id, member): &(&String, &Member)| {
+            member.is_classic()
+                && **id != who.member
+                && (who.instance.is_none() || member.profile.instance != who.instance)
+        };
+        let others = || self.members.iter().filter(is_other).map(|(_, member)| member);
+        if !join.protocols.iter().any(|(name, _)| others().all(|member| member.supports(name))) {
+            return Err(Code::InconsistentGroupProtocol);
+        }
+        let bytes: usize = others().map(|member| protocols_bytes(&member.profile.protocols)).sum();
+        if bytes + protocols_bytes(&join.protocols) > METADATA_BYTES_MAX {
+            return Err(Code::GroupMaxSizeReached);
+        }
+        Ok(())
+    }
+
+    pub(super) fn classic_sync(&mut self, sync: SyncRequest, now: Duration) -> Result<Synced, Code> {
+        let member = self.renew_session(&sync.who, now)?;
+        let protocol = sync.protocol.unwrap_or_else(|| member.profile.protocols[0].0.clone());
+        if !member.supports(&protocol) || sync.protocol_type.is_some_and(|name| name != PROTOCOL_TYPE) {
+            return Err(Code::InconsistentGroupProtocol);
+        }
+        member.due = (!member.revoked.is_empty()).then(|| now + member.profile.rebalance);
+        let assignment = embedded::write_assignment(&member.assigned, &member.profile.topics);
+        Ok(Synced { protocol_type: PROTOCOL_TYPE.into(), protocol, assignment })
+    }
+
+    /// Returns the names that the member subscribes to, for [`Self::refresh_topics`].
+    pub(super) fn classic_heartbeat(&mut self, who: &Who, now: Duration) -> Result<Vec<String>, Code> {
+        self.renew_session(who, now)?;
+        let member = &self.members[&who.member];
+        // A rejoin interrupts an eager member, so it is asked only when all its new partitions are free.
+        let can_gain = member.assigned.len() < member.target.len()
+            && member.target.difference(&member.assigned).all(|partition| self.is_free(partition));
+        if member.epoch == self.epoch && member.revoked.is_empty() && !can_gain {
+            return Ok(member.profile.subscription.names.clone());
+        }
+        let member = self.members.get_mut(&who.member).expect("it was found");
+        member.due.get_or_insert(now + member.profile.rebalance);
+        Err(Code::RebalanceInProgress)
+    }
+
+    /// Notes the topics that a classic member's names stand for now. There is no leader to notice new topics and partitions.
+    pub(super) fn refresh_topics(&mut self, id: &str, names: &[String], topics: Vec<Subscribed>) {
+        let Some(known) = self.members.get(id).map(|member| &member.profile) else { return };
+        if known.subscription.names == names && known.topics != topics {
+            let profile = Profile { topics, ..known.clone() };
+            if profile.check_size().is_ok() {
+                self.update(id, profile, false);
+            }
+        }
+    }
+
+    fn classic_member(&self, who: &Who) -> Result<&Member, Code> {
+        Some(self.member(who)?).filter(|member| member.is_classic()).ok_or(Code::UnknownMemberId)
+    }
+
+    fn renew_session(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
+        self.classic_member(who)?;
+        let member = self.members.get_mut(&who.member).expect("it was found");
+        if who.generation == member.epoch {
+            member.expires = now + member.profile.session;
+            Ok(member)
+        } else if who.generation == member.former_epoch {
+            // The request crossed the member's own join. The other error would make it drop its partitions without a commit.
+            Err(Code::RebalanceInProgress)
+        } else {
+            Err(Code::IllegalGeneration)
+        }
+    }
+}
