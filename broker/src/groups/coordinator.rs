@@ -253,7 +253,7 @@ impl Coordinator {
     pub(crate) async fn delete_offsets(
         &self,
         name: GroupName,
-        partitions: Vec<(String, Partition)>,
+        partitions: Vec<Partition>,
     ) -> Result<Vec<Code>, Code> {
         self.call(move |table| table.delete_offsets(&name, partitions)).await
     }

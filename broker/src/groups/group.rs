@@ -11,7 +11,7 @@ use super::assignors::{Partitions, Subscribed};
 use super::classic::{Classic, State};
 use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member, Subscription};
 use super::outbox::Outbox;
-use super::{GroupName, migration, records};
+use super::{GroupName, migration, parse_topic, records};
 
 pub(super) const MEMBERS_MAX: usize = 1_000;
 
@@ -176,9 +176,10 @@ impl Group {
         }
     }
 
-    /// The topics that members read, as they spell them. `None`: it cannot be told.
-    pub(super) fn topics(&self) -> Option<Vec<String>> {
-        self.consumers.as_ref().map(Consumers::topics).or_else(|| self.classic.topics())
+    /// Returns the topics that members subscribe to, or `None` if the members are not consumers.
+    pub(super) fn topics(&self, name: &GroupName) -> Option<BTreeSet<TopicName>> {
+        let spelled = self.consumers.as_ref().map(Consumers::topics).or_else(|| self.classic.topics())?;
+        Some(spelled.iter().filter_map(|topic| parse_topic(&name.namespace, topic).ok()).collect())
     }
 
     pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {

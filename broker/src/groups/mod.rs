@@ -17,6 +17,7 @@ mod records;
 mod table;
 #[cfg(test)]
 mod tests;
+mod topic_names;
 
 use std::fmt;
 
@@ -28,6 +29,7 @@ pub(crate) use consumer::{Beat, ResolvedTopics, Subscription};
 pub(crate) use coordinator::{Coordinator, Coordinators, HeartbeatContext};
 pub(crate) use group::{Committed, Description, MemberDescription, Partition, Who};
 pub(crate) use purge::Purge;
+pub(crate) use topic_names::{parse_topic, spell_topic};
 
 /// Partitions of the topic with the groups. It decides where each group is stored, so it can never change.
 pub(crate) const SHARDS: u32 = 16;

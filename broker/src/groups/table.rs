@@ -190,20 +190,21 @@ impl Table {
         })
     }
 
-    /// Each partition comes with its topic's name as clients spell it. Those of topics that members read stay.
+    /// Keeps the offsets of topics that members subscribe to.
     pub(super) fn delete_offsets(
         &mut self,
         name: &GroupName,
-        partitions: Vec<(String, Partition)>,
+        partitions: Vec<Partition>,
     ) -> Result<Vec<Code>, Code> {
-        let read = self.groups.get(name).ok_or(Code::GroupIdNotFound)?.topics().ok_or(Code::NonEmptyGroup)?;
+        let read =
+            self.groups.get(name).ok_or(Code::GroupIdNotFound)?.topics(name).ok_or(Code::NonEmptyGroup)?;
         Ok(self.change(name, |group, out| {
-            let delete = |(topic, partition)| match read.contains(&topic) {
-                true => Code::GroupSubscribedToTopic,
-                false => {
-                    group.store_offset(name, partition, None, out);
-                    Code::None
+            let delete = |partition: Partition| {
+                if read.contains(&partition.0) {
+                    return Code::GroupSubscribedToTopic;
                 }
+                group.store_offset(name, partition, None, out);
+                Code::None
             };
             partitions.into_iter().map(delete).collect()
         }))

@@ -34,7 +34,7 @@ class Topics(Case):
         cases = [
             (create("taken"), "TOPIC_ALREADY_EXISTS"),
             (create("a b"), "TOPIC_EXCEPTION"),
-            (create("a-partition-1"), "TOPIC_EXCEPTION"),
+            (create("persistent://public/default/a-partition-1"), "TOPIC_EXCEPTION"),
             (create("no/such/namespace"), "TOPIC_EXCEPTION"),
             (create("many", 5_000), "INVALID_PARTITIONS"),
             (create("odd", colour="red"), "INVALID_CONFIG"),

@@ -218,9 +218,7 @@ impl Context {
                         coordinator
                             .delete_offsets(
                                 group.clone(),
-                                numbers()
-                                    .map(|number| (topic.name.to_string(), (found.name.clone(), number)))
-                                    .collect(),
+                                numbers().map(|number| (found.name.clone(), number)).collect(),
                             )
                             .await?
                     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::net::Link;
-use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::kafka::Code;
 
 use super::Front;
@@ -12,7 +12,7 @@ use super::refusal::{Refusal, TRY_AGAIN};
 use crate::access::{Caller, Denied, Permission, Scope, Subscriptions, audit};
 use crate::broker::BrokerService;
 use crate::broker::kafka::{Described, groups_namespace};
-use crate::groups::{Coordinator, GroupName};
+use crate::groups::{Coordinator, GroupName, parse_topic, spell_topic};
 use crate::namespace::{LoadError, Purpose, recording};
 use crate::topic::Handle;
 
@@ -50,44 +50,15 @@ pub(super) struct Opened {
     pub(super) checked: u64,
 }
 
-fn is_kafkas(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && name != "." && name != ".."
-}
-
 impl Context {
-    /// Of a bare name, `tenant/namespace/name`, or a whole one.
+    /// Accepts a bare name, `tenant/namespace/name`, or a full Pulsar name.
     pub(super) fn topic(&self, name: &str) -> Result<TopicName, Refusal> {
-        let invalid = |reason: &dyn std::fmt::Display| Refusal::new(Code::InvalidTopicException, reason);
-        let topic = match name.contains('/') {
-            true => name.parse(),
-            false if is_kafkas(name) => TopicName::new(Domain::Persistent, self.namespace.clone(), name),
-            false => {
-                return Err(invalid(
-                    &"a topic's name has 1 to 249 letters, digits and . _ -; or write tenant/namespace/name",
-                ));
-            }
-        };
-        match topic.map_err(|error| invalid(&error))? {
-            topic if topic.domain() != Domain::Persistent => {
-                Err(invalid(&"a non-persistent topic has no offsets"))
-            }
-            topic if topic.form() != Form::Regular => {
-                Err(invalid(&"a scalable topic has no partitions and no offsets"))
-            }
-            topic if topic.partition().is_some() => {
-                Err(invalid(&"a name that ends in -partition-N is that of a partition"))
-            }
-            topic => Ok(topic),
-        }
+        parse_topic(&self.namespace, name).map_err(|error| Refusal::new(Code::InvalidTopicException, error))
     }
 
-    /// The shortest name that [`Self::topic`] takes for it.
+    /// Returns the shortest name that [`Self::topic`] accepts for the topic.
     pub(super) fn spelled(&self, topic: &TopicName) -> String {
-        match *topic.namespace() == self.namespace && is_kafkas(topic.local()) {
-            true => topic.local().into(),
-            false => format!("{}/{}", topic.namespace(), topic.local()),
-        }
+        spell_topic(&self.namespace, topic)
     }
 
     pub(super) async fn check(&self, permission: Permission, refused: Code) -> Result<(), Refusal> {

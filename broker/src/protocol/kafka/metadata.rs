@@ -22,7 +22,7 @@ use super::context::{Context, RECENT, Use};
 use super::nodes::Dialled;
 use super::refusal::{Refusal, told};
 use crate::access::{Permission, Scope};
-use crate::broker::kafka::{Described, shard_topic};
+use crate::broker::kafka::{Described, OWN_PROPERTY, shard_topic};
 use crate::broker::partitions::TOPICS_AT_A_TIME;
 use crate::namespace::topic_list::is_system;
 
@@ -136,14 +136,23 @@ impl Context {
             checked => checked?,
         }
         let names = |all: &[TopicName]| {
-            let topics = all.iter().filter(|topic| topic.partition().unwrap_or(0) == 0 && !is_system(topic));
+            let topics = all.iter().filter(|topic| topic.partition().unwrap_or(0) == 0);
             Vec::from_iter(topics.map(|topic| topic.without_partition().to_string())).join("\n").into_bytes()
         };
         let names = self.service.list_topics(&self.namespace, names).await?;
         let names = Vec::from_iter(
             String::from_utf8_lossy(&names).lines().filter_map(|name| name.parse::<TopicName>().ok()),
         );
-        let describe = |topic: TopicName| async move { self.service.describe(&topic, RECENT).await };
+        let describe = |topic: TopicName| async move {
+            // Pulsar's system topics are hidden, but their names are valid in Kafka. Only Kafka's requests store `configs`.
+            if is_system(&topic) {
+                let own = self.service.policies.own(&topic).await?;
+                if own.get(OWN_PROPERTY).is_none_or(|own| own.get("configs").is_none()) {
+                    return Ok(None);
+                }
+            }
+            self.service.describe(&topic, RECENT).await
+        };
         let all: Vec<_> = stream::iter(names).map(describe).buffered(TOPICS_AT_A_TIME).collect().await;
         Ok(all.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?)
     }
