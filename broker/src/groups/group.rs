@@ -36,6 +36,8 @@ pub(crate) struct Committed {
     pub(crate) leader_epoch: i32,
     pub(crate) metadata: String,
     pub(crate) at_ms: u64,
+    /// The end of the retention time that the commit has asked for. It replaces `OFFSETS_KEPT_MS`.
+    pub(crate) expires_ms: Option<u64>,
     /// It means nothing in a later topic of the same name.
     pub(crate) topic_id: u128,
 }
@@ -229,15 +231,19 @@ impl Group {
         }
     }
 
-    /// Deletes the offsets that are too old.
+    /// Deletes the offsets that are too old. An offset never expires while a member may be reading its topic.
     pub(super) fn expire(&mut self, name: &GroupName, out: &mut Outbox) {
-        let Some(since_ms) = self.empty_since_ms else { return };
-        let now_ms = out.now_ms;
-        self.delete_offsets(
-            name,
-            |_, committed| since_ms.max(committed.at_ms) + OFFSETS_KEPT_MS <= now_ms,
-            out,
-        );
+        let (now_ms, empty_since_ms) = (out.now_ms, self.empty_since_ms);
+        let is_due = |committed: &Committed| match committed.expires_ms {
+            Some(expires_ms) => expires_ms <= now_ms,
+            None => empty_since_ms
+                .is_some_and(|since_ms| since_ms.max(committed.at_ms) + OFFSETS_KEPT_MS <= now_ms),
+        };
+        if !self.offsets.values().any(is_due) {
+            return;
+        }
+        let Some(read) = self.topics(name) else { return };
+        self.delete_offsets(name, |(topic, _), committed| is_due(committed) && !read.contains(topic), out);
     }
 
     pub(super) fn delete_offsets(

@@ -3,6 +3,7 @@
 //! ```text
 //! offset   key    1 i16 | group | topic | partition i32
 //!          value  3 i16 | offset i64 | leaderEpoch i32 | metadata | time i64 | topicId u128
+//!                 [| expiry i64, if the commit has a retention time]
 //! group    key    2 i16 | group
 //!          value  3 i16 | protocolType | generation i32 | protocol | leader | emptySince i64 | classic members
 //!                 [| groupEpoch i32, if the group uses the consumer protocol]
@@ -101,6 +102,7 @@ pub(super) fn offset_value(committed: &Committed) -> Bytes {
         put_text(out, &*committed.metadata);
         out.put_u64(committed.at_ms);
         out.put_u128(committed.topic_id);
+        committed.expires_ms.into_iter().for_each(|expires_ms| out.put_u64(expires_ms));
     })
 }
 
@@ -139,8 +141,14 @@ pub(super) fn member_key(group: &GroupName, id: &str) -> Bytes {
 }
 
 pub(super) fn member_value(member: &Member) -> Bytes {
-    let no_offset =
-        Committed { offset: -1, leader_epoch: -1, metadata: String::new(), at_ms: 0, topic_id: 0 };
+    let no_offset = Committed {
+        offset: -1,
+        leader_epoch: -1,
+        metadata: String::new(),
+        at_ms: 0,
+        expires_ms: None,
+        topic_id: 0,
+    };
     let mut value = BytesMut::from(offset_value(&no_offset));
     let (out, profile) = (&mut value, &member.profile);
     out.put_i16(MEMBER_VALUE);
@@ -219,11 +227,17 @@ fn bytes(rest: &mut Bytes) -> Option<Bytes> {
 }
 
 fn committed(rest: &mut Bytes) -> Option<Committed> {
+    let committed = without_expiry(rest)?;
+    Some(Committed { expires_ms: rest.try_get_u64().ok(), ..committed })
+}
+
+fn without_expiry(rest: &mut Bytes) -> Option<Committed> {
     Some(Committed {
         offset: rest.try_get_i64().ok()?,
         leader_epoch: rest.try_get_i32().ok()?,
         metadata: text(rest)?,
         at_ms: rest.try_get_i64().ok()?.unsigned_abs(),
+        expires_ms: None,
         topic_id: rest.try_get_u128().ok()?,
     })
 }
@@ -254,7 +268,7 @@ fn stored_group(rest: &mut Bytes) -> Option<StoredGroup> {
 }
 
 fn member(rest: &mut Bytes) -> Option<Member> {
-    committed(rest)?;
+    without_expiry(rest)?;
     if rest.try_get_i16() != Ok(MEMBER_VALUE) {
         return None;
     }

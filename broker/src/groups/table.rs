@@ -18,7 +18,10 @@ use super::records::{Stored, StoredGroup};
 /// Memory for the groups of one namespace at one coordinator. Beyond it none of them takes a new member or partition.
 pub(super) const NAMESPACE_BYTES_MAX: usize = 16 << 20;
 
-/// Old offsets and unused groups are looked for this often. By the first look the members of a new coordinator are back.
+/// Interval between checks for expired offsets. It is short so that a coordinator that moves often still makes the check.
+pub(super) const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+
+/// Interval between checks for groups without members and offsets.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct Table {
@@ -28,6 +31,7 @@ pub(super) struct Table {
     bytes: HashMap<NamespaceName, usize>,
     /// Nothing is due before.
     pub(super) deadline: Duration,
+    expire_at: Duration,
     sweep_at: Duration,
     pub(super) purges: History,
     pub(super) out: Outbox,
@@ -40,6 +44,7 @@ impl Table {
             restored_members: HashMap::new(),
             bytes: HashMap::new(),
             deadline: now,
+            expire_at: now + EXPIRE_EVERY,
             sweep_at: now + SWEEP_EVERY,
             purges: History::default(),
             out: Outbox::default(),
@@ -248,12 +253,16 @@ impl Table {
             self.sweep_at = now + SWEEP_EVERY;
             self.bytes.retain(|_, bytes| *bytes > 0);
         }
-        self.deadline = self.sweep_at;
+        let expires = self.expire_at <= now;
+        if expires {
+            self.expire_at = now + EXPIRE_EVERY;
+        }
+        self.deadline = self.sweep_at.min(self.expire_at);
         for name in Vec::from_iter(self.groups.keys().cloned()) {
             let goes = self.change(&name, |group, out| {
                 let was_empty = group.is_empty();
                 group.on_timer(out);
-                if sweeps {
+                if expires {
                     group.expire(&name, out);
                 }
                 sweeps && was_empty && is_unused(group)

@@ -11,7 +11,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::classic::{QUIET, Synced};
 use super::group::OFFSETS_KEPT_MS;
-use super::table::{NAMESPACE_BYTES_MAX, SWEEP_EVERY, Table};
+use super::table::{EXPIRE_EVERY, NAMESPACE_BYTES_MAX, SWEEP_EVERY, Table};
 use super::*;
 
 const SESSION: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ fn who(member: &str, generation: i32) -> Who {
 fn offset(number: i32, offset: i64, at_ms: u64) -> (Partition, Committed) {
     (
         ("t".parse().unwrap(), number),
-        Committed { offset, leader_epoch: -1, metadata: "m".into(), at_ms, topic_id: 7 },
+        Committed { offset, leader_epoch: -1, metadata: "m".into(), at_ms, expires_ms: None, topic_id: 7 },
     )
 }
 
@@ -212,6 +212,28 @@ fn offsets_outlive_their_coordinator_and_go_a_week_after_the_last_member() {
     world.fail_over();
     assert_eq!(*world.table.groups[&world.name].offsets(), [offset(0, 5, 0)].into());
     world.pass(SWEEP_EVERY);
+    world.fail_over();
+    assert!(world.table.groups.is_empty());
+}
+
+#[test]
+fn a_commits_retention_time_replaces_the_default_unless_a_member_reads_the_topic() {
+    let mut world = World::new();
+    let retained = |topic: &str, expires_ms| {
+        ((topic.parse().unwrap(), 0), Committed { expires_ms: Some(expires_ms), ..offset(0, 5, 0).1 })
+    };
+    let [read, unread, long] = [retained("t", 1), retained("u", 1), retained("v", 2 * OFFSETS_KEPT_MS)];
+    world.beat("a", 0, &[]).unwrap();
+    world.table.commit(&world.name, &who("a", 1), vec![read.clone(), unread, long.clone()]).unwrap();
+    world.fail_over();
+    for _ in 0..2 {
+        world.pass(EXPIRE_EVERY / 2);
+        world.beat("a", 1, &[0, 1]).unwrap();
+    }
+    assert_eq!(*world.table.groups[&world.name].offsets(), [read, long.clone()].into());
+    world.pass(Duration::from_millis(OFFSETS_KEPT_MS) + SWEEP_EVERY);
+    assert_eq!(*world.table.groups[&world.name].offsets(), [long].into());
+    world.pass(Duration::from_millis(OFFSETS_KEPT_MS));
     world.fail_over();
     assert!(world.table.groups.is_empty());
 }

@@ -18,7 +18,7 @@ use magnetar_proto::kafka::messages::offset_fetch_response::*;
 use magnetar_proto::kafka::{Code, Text, text};
 
 use super::context::{Context, RECENT, Use};
-use super::groups::who;
+use super::groups::{non_empty, who};
 use super::refusal::{Refusal, TRY_AGAIN, told};
 use crate::groups::{Committed, Coordinator, Partition};
 
@@ -47,16 +47,19 @@ impl Context {
     pub(super) async fn commit_offsets(
         &self,
         request: OffsetCommitRequestData,
-        _: &Header,
+        header: &Header,
     ) -> OffsetCommitResponseData {
         let (mut offsets, mut topics) = (Vec::new(), Vec::new());
+        // Versions 2 to 4 have the field. As in Kafka, every value but -1 counts from now.
+        let expires_ms = (header.version <= 4 && request.retention_time_ms != -1)
+            .then(|| self.service.clock.unix_ms().saturating_add_signed(request.retention_time_ms));
         let found = self.coordinator_for_write(request.group_id.as_str()).await;
         for topic in request.topics {
             let mut partitions = Vec::new();
             for asked in &topic.partitions {
                 let checked = match &found {
                     Ok((coordinator, _)) => self
-                        .committed(coordinator, topic.name.as_str(), asked)
+                        .committed(coordinator, topic.name.as_str(), asked, expires_ms)
                         .await
                         .map(|offset| offsets.push(offset)),
                     Err(refusal) => Err(refusal.clone()),
@@ -92,6 +95,7 @@ impl Context {
         coordinator: &Coordinator,
         name: &str,
         asked: &OffsetCommitRequestPartition,
+        expires_ms: Option<u64>,
     ) -> Result<(Partition, Committed), Refusal> {
         let age_max = RECENT.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
         let (topic, _) = self.partition_within(name, asked.partition_index, Use::Consume, age_max).await?;
@@ -103,7 +107,14 @@ impl Context {
             (asked.committed_offset, asked.committed_leader_epoch, self.service.clock.unix_ms());
         Ok((
             (topic.name, asked.partition_index),
-            Committed { offset, leader_epoch, metadata: metadata.into(), at_ms, topic_id: topic.id },
+            Committed {
+                offset,
+                leader_epoch,
+                metadata: metadata.into(),
+                at_ms,
+                expires_ms,
+                topic_id: topic.id,
+            },
         ))
     }
 
@@ -209,7 +220,7 @@ impl Context {
         _: &Header,
     ) -> OffsetDeleteResponseData {
         let delete = async {
-            let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
             let mut topics = Vec::new();
             for topic in &request.topics {
                 let numbers = || topic.partitions.iter().map(|partition| partition.partition_index);

@@ -17,7 +17,7 @@ use regex::RegexBuilder;
 
 use super::NAMED_MAX;
 use super::context::{Context, RECENT, Use};
-use super::groups::{NAME_BYTES_MAX, client_id, distinct, millis, who};
+use super::groups::{NAME_BYTES_MAX, client_id, distinct, millis, non_empty, who};
 use super::refusal::{Refusal, told};
 use crate::groups::{
     Assignor, Beat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics, Subscribed, Subscription,
@@ -54,7 +54,9 @@ impl Context {
         request: ConsumerGroupHeartbeatRequestData,
         header: &Header,
     ) -> Result<ConsumerGroupHeartbeatResponseData, Refusal> {
-        let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
+        let id = non_empty(&request.group_id)
+            .map_err(|refusal| Refusal { code: Code::InvalidRequest, ..refusal })?;
+        let (coordinator, group) = self.coordinator_for_write(id).await?;
         if request
             .instance_id
             .iter()

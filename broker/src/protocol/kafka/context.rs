@@ -22,6 +22,7 @@ pub(super) const RECENT: Duration = Duration::from_secs(5);
 /// For a topic to be loaded and indexed, which goes on while the client asks again.
 const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 
+/// The key of every stored offset repeats the group id, so Kafka's 32 KiB would multiply the size of a commit.
 const GROUP_BYTES_MAX: usize = 1_024;
 
 pub(super) struct Context {
@@ -169,8 +170,8 @@ impl Context {
 
     /// A group is to its namespace what a subscription of that name is.
     pub(super) async fn group(&self, name: &str) -> Result<GroupName, Refusal> {
-        if !(1..=GROUP_BYTES_MAX).contains(&name.len()) {
-            return Err(Refusal::new(Code::InvalidGroupId, "a group's name has 1 to 1024 bytes"));
+        if name.len() > GROUP_BYTES_MAX {
+            return Err(Refusal::new(Code::InvalidGroupId, "a group id has at most 1024 bytes"));
         }
         let permission =
             Permission::Consume(Scope::Namespace(self.namespace.clone()), Subscriptions::Named(name.into()));

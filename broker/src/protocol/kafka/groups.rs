@@ -43,6 +43,12 @@ pub(super) fn who(member: &Text, instance: Option<&Text>, generation: i32) -> Wh
     Who { member: member.to_string(), instance: instance.map(ToString::to_string), generation }
 }
 
+/// As in Kafka, the group with the empty id can hold offsets but cannot have members.
+pub(super) fn non_empty(group_id: &Text) -> Result<&str, Refusal> {
+    let id = Some(group_id.as_str()).filter(|id| !id.is_empty());
+    id.ok_or_else(|| Refusal::new(Code::InvalidGroupId, "the group id must not be empty"))
+}
+
 pub(super) fn millis(ms: i32) -> Option<Duration> {
     u64::try_from(ms).ok().map(Duration::from_millis)
 }
@@ -117,7 +123,7 @@ impl Context {
         header: &Header,
         fresh_id: String,
     ) -> Result<Joined, Refusal> {
-        let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
+        let (coordinator, group) = self.coordinator_for_write(non_empty(&request.group_id)?).await?;
         let session =
             millis(request.session_timeout_ms).filter(|_| SESSION_MS.contains(&request.session_timeout_ms));
         let session = session.ok_or(Code::InvalidSessionTimeout)?;
@@ -175,7 +181,7 @@ impl Context {
                 .collect(),
         };
         let synced = async {
-            let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
             Ok::<_, Refusal>(coordinator.sync(group, sync).await?)
         };
         match synced.await {
@@ -194,7 +200,8 @@ impl Context {
     }
 
     pub(super) async fn heartbeat(&self, request: HeartbeatRequestData, _: &Header) -> HeartbeatResponseData {
-        let heard = match self.coordinator(request.group_id.as_str()).await {
+        let found = async { self.coordinator(non_empty(&request.group_id)?).await };
+        let heard = match found.await {
             Ok((coordinator, group)) => {
                 let who = who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
                 self.classic_heartbeat(&coordinator, group, who).await
@@ -233,7 +240,7 @@ impl Context {
             vec![MemberIdentity { member_id: request.member_id, ..Default::default() }]
         };
         let left = async {
-            let (coordinator, group) = self.coordinator(request.group_id.as_str()).await?;
+            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
             let named = members
                 .iter()
                 .map(|member| who(&member.member_id, member.group_instance_id.as_ref(), -1))
