@@ -31,6 +31,22 @@ def commit(consumer, topic, offset, **more):
     consumer.commit(offsets=[TopicPartition(topic, 0, offset, **more)], asynchronous=False)
 
 
+def string(word):
+    return struct.pack(">h", len(word)) + word.encode()
+
+
+def commit_v2(peer, group, topic, offset, retention_ms=-1):
+    """Returns the error code."""
+    head = string(group) + struct.pack(">i", -1) + string("") + struct.pack(">qi", retention_ms, 1)
+    return int.from_bytes(peer.ask(frame(8, 2, head + string(topic) + struct.pack(">iiq", 1, 0, offset) + string("")))[-2:])
+
+
+def fetch_v1(peer, group, topic):
+    """Returns the offset and the error code."""
+    answer = peer.ask(frame(9, 1, string(group) + struct.pack(">i", 1) + string(topic) + struct.pack(">ii", 1, 0)))
+    return struct.unpack(">q2xh", answer[-12:])
+
+
 def committed(consumer, topic):
     return consumer.committed([TopicPartition(topic, 0)], SOON)[0]
 
@@ -98,15 +114,14 @@ class Groups(Case):
 
     def test_a_group_reads_on_whatever_state_its_coordinator_died_in(self):
         on = self.enterContext(Site()).broker()
-        text = lambda word: struct.pack(">h", len(word)) + word.encode()
         for state in ("EMPTY", "COMPLETING_REBALANCING", "PREPARING_REBALANCING", "STABLE"):
             on.produce(state, "ab")
             commit(consumer := on.consumer(state, **CLASSIC), state, 1)
             if state.endswith("REBALANCING"):
                 # A leader that never assigns, and never joins again.
-                subscription = struct.pack(">hi", 0, 1) + text(state) + struct.pack(">i", -1)
-                protocols = struct.pack(">i", 1) + text("range") + struct.pack(">i", len(subscription)) + subscription
-                Peer(on).ask(frame(11, 0, text(state) + struct.pack(">i", 600_000) + text("") + text("consumer") + protocols))
+                subscription = struct.pack(">hi", 0, 1) + string(state) + struct.pack(">i", -1)
+                protocols = struct.pack(">i", 1) + string("range") + struct.pack(">i", len(subscription)) + subscription
+                Peer(on).ask(frame(11, 0, string(state) + struct.pack(">i", 600_000) + string("") + string("consumer") + protocols))
             if state in ("PREPARING_REBALANCING", "STABLE"):
                 consumer.subscribe([state])
             admin = on.kafka_admin()
@@ -137,3 +152,45 @@ class Groups(Case):
         self.assertIn("has no member; 3 messages wait", on.admin(f"topics why seen '{name}'")["because"])
         admin.delete_consumer_groups([name])[name].result(SOON)
         self.assertEqual(on.admin("topics kafka-groups seen"), [])
+
+    def test_the_empty_group_id_holds_offsets_and_has_no_members(self):
+        self.on.create("nameless")
+        peer, invalid_group_id = Peer(self.on), 24
+        self.assertEqual(peer.ask(frame(10, 0, string("")))[4:6], bytes(2))
+        self.assertEqual((commit_v2(peer, "", "nameless", 5, retention_ms=3_600_000), fetch_v1(peer, "", "nameless")), (0, (5, 0)))
+        member = struct.pack(">i", 1) + string("m")
+        join = struct.pack(">i", 10_000) + string("") + string("consumer") + struct.pack(">i", 1) + string("range") + bytes(4)
+        for key, rest in {11: join, 12: member, 13: string("m"), 14: member + bytes(4), 47: bytes(4)}.items():
+            self.assertEqual(int.from_bytes(peer.ask(frame(key, 0, string("") + rest))[4:6]), invalid_group_id, key)
+        self.assertEqual(peer.ask(frame(42, 0, struct.pack(">i", 1) + string("")))[-2:], bytes(2))
+        self.assertEqual(fetch_v1(peer, "", "nameless"), (-1, 0))
+
+    def test_names_that_mean_something_else_in_pulsar_are_topics_of_their_own(self):
+        on, names = self.on, ["a", "a-partition-1", "b-partition-0", "b", "__change_events"]
+        for name in names:
+            on.create(name, 2)
+        for name in names:
+            self.assertEqual(on.produce(name, [{"value": name, "partition": number} for number in range(2)]), [0, 0])
+        admin = on.kafka_admin()
+        self.assertLessEqual(set(names), set(admin.list_topics(timeout=SOON).topics))
+        for name in names:
+            self.assertEqual([values(on.read(name, partition=number)) for number in range(2)], [[name]] * 2)
+        self.assertEqual(on.payloads("a-partition=1"), ["a-partition-1"] * 2)
+        consumer = on.consumer("names", group_protocol="consumer")
+        consumer.subscribe(["^a-partition-.*"])
+        self.assertEqual({message.topic() for message in take(consumer, 2)}, {"a-partition-1"})
+        consumer.commit(asynchronous=False)
+        self.assertEqual([committed(consumer, name).offset for name in names[:2]], [OFFSET_INVALID, 1])
+        admin.delete_topics(["a"])["a"].result(SOON)
+        self.assertEqual(values(on.read("a-partition-1")), ["a-partition-1"])
+
+    def test_no_group_is_created_in_a_namespace_that_does_not_exist(self):
+        on = self.enterContext(Site()).broker("standalone --kafka-namespace public/later")
+        on.create("public/default/t")
+        peer, group_authorization_failed = Peer(on), 30
+        peer.ask(frame(10, 0, string("g")))
+        self.assertEqual(commit_v2(peer, "g", "public/default/t", 5), group_authorization_failed)
+        on.admin("namespaces create public/later")
+        self.assertEqual(commit_v2(peer, "g", "public/default/t", 5), 0)
+        on.admin("namespaces delete public/later")
+        self.assertEqual(commit_v2(peer, "g", "public/default/t", 6), group_authorization_failed)
