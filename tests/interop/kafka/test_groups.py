@@ -2,8 +2,9 @@
 
 import struct
 
+import pulsar
 from confluent_kafka import OFFSET_INVALID, TopicPartition
-from site_of_kafka import SOON, Case, Site, refusal, take, values, wait_for
+from site_of_kafka import SOON, Case, Site, receive, refusal, take, values, wait_for
 from wire import Peer, frame
 
 CLASSIC = {"heartbeat_interval_ms": 200, "session_timeout_ms": 20_000}
@@ -175,7 +176,8 @@ class Groups(Case):
         self.assertLessEqual(set(names), set(admin.list_topics(timeout=SOON).topics))
         for name in names:
             self.assertEqual([values(on.read(name, partition=number)) for number in range(2)], [[name]] * 2)
-        self.assertEqual(on.payloads("a-partition=1"), ["a-partition-1"] * 2)
+        pulsars = on.client.subscribe("a-partition=1", "s", initial_position=pulsar.InitialPosition.Earliest)
+        self.assertEqual([message.data() for message in receive(pulsars, 2)], [b"a-partition-1"] * 2)
         consumer = on.consumer("names", group_protocol="consumer")
         consumer.subscribe(["^a-partition-.*"])
         self.assertEqual({message.topic() for message in take(consumer, 2)}, {"a-partition-1"})

@@ -1,4 +1,4 @@
-"""Members keep their partitions while their coordinator restarts or moves, and while their group changes its protocol."""
+"""Groups with live members, while their coordinator restarts or moves, their protocol changes, or their namespace is deleted."""
 
 import collections
 import json
@@ -6,10 +6,12 @@ import os
 import subprocess
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
+from urllib.request import urlopen
 
-from confluent_kafka import KafkaException
+from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import NewPartitions
-from site_of_kafka import SOON, Case, Site, wait_for
+from site_of_kafka import SOON, Case, Site, Stage, wait_for
 
 CLASSIC = {"heartbeat_interval_ms": 200, "session_timeout_ms": 30_000}
 EAGER = CLASSIC | {"partition_assignment_strategy": "range"}
@@ -97,6 +99,44 @@ class Group:
         self.commit()
 
 
+def start_cluster(on):
+    """Returns its two brokers."""
+    on.metadata = on.etcd()
+    local = f"{on.metadata} --bind 127.0.0.1 --http-port 0"
+    for number in range(3):
+        on.serve(f"bookie {local} --port 0 --bookie-id b{number} --journal-dir j{number} --ledger-dir l{number}")
+    brokers = [on.serve(f"broker {local} --broker-port 0 --kafka-port 0") for _ in range(2)]
+    on.bootstrap = ",".join(broker.told["kafka"] for broker in brokers)
+    wait_for(lambda: len(on.kafka_admin().list_topics(timeout=SOON).brokers) == 2)
+    return brokers
+
+
+@unittest.skipUnless("MAGNETAR_ETCD" in os.environ, "a cluster needs etcd")
+class Deletion(unittest.TestCase):
+    def test_a_broker_without_a_kafka_port_deletes_offsets_and_live_groups_on_the_other_brokers(self):
+        on = self.enterContext(Site())
+        brokers = start_cluster(on)
+        group = Group(on, "g", 1)
+        on.create("gone")
+        group.start(CONSUMER)
+        group.works("CONSUMER")
+        for number in range(12):
+            on.consumer(f"g{number}").commit(offsets=[TopicPartition(topic, 0, 1) for topic in ("g", "gone")], asynchronous=False)
+
+        def metrics(word):
+            """Counts the lines about groups that contain the word, at each broker."""
+            pages = [on.enter_context(urlopen(f"{broker.told['http']}/metrics/", timeout=SOON)).read().decode() for broker in brokers]
+            return [sum(line.startswith("kafka_consumergroup") and word in line for line in page.splitlines()) for page in pages]
+
+        self.assertEqual((sum(metrics("/gone")), all(metrics("/gone"))), (12, True))
+        Stage.broker(on, f"broker {on.metadata}")
+        on.admin("topics delete-partitioned-topic gone --force")
+        self.assertEqual((metrics("/gone"), sum(metrics('/g"'))), ([0, 0], 13))
+        on.admin("namespaces delete public/default --force")
+        wait_for(lambda: (message := group.members[0].poll(0.1)) and message.error() and "authorization" in message.error().str().lower())
+        self.assertEqual(metrics("public/default"), [0, 0])
+
+
 class Restarts(unittest.TestCase):
     def survives(self, group, interruptions):
         group.settle("CONSUMER")
@@ -129,11 +169,7 @@ class Restarts(unittest.TestCase):
     @unittest.skipUnless("MAGNETAR_ETCD" in os.environ, "a cluster needs etcd")
     def test_members_commit_after_their_coordinator_has_moved(self):
         on = self.enterContext(Site())
-        etcd = on.etcd()
-        for number in range(3):
-            on.serve(f"bookie {etcd} --bind 127.0.0.1 --http-port 0 --port 0 --bookie-id b{number} --journal-dir j{number} --ledger-dir l{number}")
-        brokers = [on.serve(f"broker {etcd} --bind 127.0.0.1 --http-port 0 --broker-port 0 --kafka-port 0") for _ in range(2)]
-        on.bootstrap = ",".join(broker.told["kafka"] for broker in brokers)
+        brokers = start_cluster(on)
         group = Group(on, "g", 2)
         group.start(CONSUMER)
         group.start(CONSUMER)
@@ -164,17 +200,15 @@ class Migration(Case):
                 group.stop_oldest()
             group.works(protocol)
 
-    def test_eager_members_are_replaced_one_by_one(self):
-        self.roll("eager", EAGER, static=False)
-
-    def test_cooperative_members_are_replaced_one_by_one(self):
-        self.roll("cooperative", COOPERATIVE, static=False)
-
-    def test_static_members_are_restarted_one_by_one(self):
-        self.roll("static", COOPERATIVE, static=True)
+    def test_eager_cooperative_and_static_members_are_replaced_one_by_one(self):
+        groups = [("eager", EAGER, False), ("cooperative", COOPERATIVE, False), ("static", COOPERATIVE, True), ("static-eager", EAGER, True)]
+        # Each step waits for a heartbeat, so the groups run side by side.
+        with ThreadPoolExecutor(len(groups)) as pool:
+            for rolled in [pool.submit(self.roll, *group) for group in groups]:
+                rolled.result()
 
     @unittest.skipUnless("MAGNETAR_KAFKA" in os.environ, "it needs Kafka's Java client")
-    def test_javas_members_are_joined_by_one_of_the_consumer_protocol(self):
+    def test_javas_members_change_the_protocol_and_survive_a_kill_in_between(self):
         on, events = self.on, collections.defaultdict(list)
         on.create("java", 6)
         admin, sent = on.kafka_admin(), []
@@ -205,6 +239,11 @@ class Migration(Case):
         works("CLASSIC", [3, 3])
         newcomer = start("--group-protocol consumer")
         works("CONSUMER", [2, 2, 2])
+        revocations = len(events["partitions_revoked"])
+        on.kill_and_start()
+        admin = on.kafka_admin()
+        works("CONSUMER", [2, 2, 2])
+        self.assertEqual(len(events["partitions_revoked"]), revocations)
         newcomer.terminate()
         works("CLASSIC", [3, 3])
 
