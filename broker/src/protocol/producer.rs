@@ -168,6 +168,7 @@ impl Context {
             error: refusal.code as i32,
             message: refusal.message,
         });
+        topic.note_refused_send(self.producer_key(send.producer_id));
         Ok(Send::Done)
     }
 

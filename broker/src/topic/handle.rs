@@ -98,6 +98,11 @@ impl Handle {
         self.mailbox.ready(true).await;
     }
 
+    /// Queues a message that has no answer.
+    pub(super) fn send(&self, message: Message) {
+        self.mailbox.send(message);
+    }
+
     async fn ask<T>(&self, message: impl FnOnce(Reply<T>) -> Message) -> Result<T, TopicError> {
         let (reply, answer) = oneshot::channel();
         self.mailbox.send(message(reply));

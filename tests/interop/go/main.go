@@ -37,6 +37,7 @@ func main() {
 		"schemas":       schemas,
 		"failover":      failover,
 		"churn":         churn,
+		"deduplication": deduplication,
 	}
 	for _, name := range os.Args[3:] {
 		b := &broker{serviceURL: os.Args[1], httpURL: os.Args[2]}

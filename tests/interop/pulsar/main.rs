@@ -66,6 +66,11 @@ fn large_and_encrypted_messages_come_back_whole() -> Result<()> {
 }
 
 #[test]
+fn deduplication_drops_only_repeated_messages_also_after_a_kill() -> Result<()> {
+    run(&["deduplication", "replicator"])
+}
+
+#[test]
 fn schemas_evolve_as_far_as_readers_and_writers_agree() -> Result<()> {
     run(&["schemas", "values"])
 }

@@ -51,6 +51,11 @@ fn a_message_in_chunks_that_a_change_cuts_off_holds_nothing_up() -> Result<()> {
 }
 
 #[test]
+fn deduplication_drops_no_new_message_after_a_kill() -> Result<()> {
+    on_a_standalone(&["deduplication"])
+}
+
+#[test]
 fn regular_topics_migrate_under_their_clients_and_consumed_segments_leave() -> Result<()> {
     on_two_brokers(&[], &["migrate_plain", "migrate_partitioned", "forgetting"])
 }

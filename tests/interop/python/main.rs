@@ -89,6 +89,11 @@ fn dead_letters() -> Result<()> {
 }
 
 #[test]
+fn deduplication() -> Result<()> {
+    run("test_deduplication")
+}
+
+#[test]
 fn entry_filters() -> Result<()> {
     run("test_entry_filters")
 }

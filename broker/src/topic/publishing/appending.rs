@@ -10,8 +10,10 @@ use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::kafka::batch::Header;
 use magnetar_proto::pulsar::message::{Summary, summarize_entry};
 
-use super::sequences::Numbered;
-use super::{Deduplication, Publishing};
+use super::Publishing;
+use super::identity::Identity;
+use super::interruption::Interruption;
+use super::sequences::{Sending, Verdict};
 use crate::managed_ledger::{AppendRefused, Refusal};
 use crate::topic::base::Base;
 use crate::topic::client::{Client, Receipt};
@@ -20,7 +22,7 @@ use crate::topic::delivery::{Entry, Format, with_checksum};
 use crate::topic::error::TopicError;
 use crate::topic::log::Log;
 use crate::topic::mailbox::Reply;
-use crate::topic::request::{Name, ProducerKey, Publish};
+use crate::topic::request::{ProducerKey, Publish};
 use crate::topic::upkeep::millis;
 
 /// Where clients are told that a message lies which is nowhere.
@@ -48,8 +50,8 @@ pub const PUBLISH_COST_BYTES: usize = size_of::<InFlight>() + size_of::<Publish>
 
 /// What is in flight.
 enum Kind {
-    /// An entry; with the producer's name and its numbers where deduplication counts them.
-    Entry(Option<(Name, Numbered)>),
+    /// An entry, with its identity if deduplication counts it.
+    Entry(Option<Identity>),
     /// It repeats an earlier one: nothing was appended, and its receipt follows that of what is at its position.
     Repeated,
 }
@@ -82,7 +84,7 @@ impl Publishing {
     }
 
     /// Connections wait while this topic has more than it can soon store at its rate, or much of what all topics may have.
-    fn keep_gate(&self) {
+    pub(super) fn keep_gate(&self) {
         let is_ahead = |last: &Publish| self.deferred_bytes > AHEAD_BYTES_MAX || last.ticket.is_of_scarce();
         self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
     }
@@ -112,6 +114,8 @@ impl Publishing {
                 false => self.deferred.push_back(publish),
             }
         }
+        // A producer that was interrupted meanwhile may come back under the same key.
+        self.deferred.retain(|publish| self.producers.get(publish.key).is_some());
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
         self.keep_gate();
         closing.into_iter().for_each(|key| self.finish_closing(key, base));
@@ -138,38 +142,43 @@ impl Publishing {
         }
     }
 
-    fn append(&mut self, publish: Publish, sent: Sent, base: &mut Base) {
+    fn append(&mut self, mut publish: Publish, sent: Sent, base: &mut Base) {
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
         // What a producer sent after it closed does not count; what came before does.
-        if sent == Sent::Now && producer.closing.is_some() {
+        if (sent == Sent::Now && producer.closing.is_some()) || producer.interruption.is_some() {
             return;
         }
         let Checked { summary, batch, repeats } = match check(&publish, base) {
             Ok(checked) => checked,
             // The producer of a sealed segment keeps it, until it closes or is sent away.
             Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
-            // The client reacts by reconnecting, so nothing sent later overtakes it.
             Err(error) => {
                 let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
+                if self.deduplication.is_some() && publish.format == Format::Pulsar {
+                    return self.interrupt(publish.key, Interruption::Refused { sequence_id: last, error });
+                }
                 return producer.client.refuse(publish.key.producer_id, last, &error);
             }
         };
-        let highest = publish.highest_sequence_id.unwrap_or(publish.sequence_id);
-        // Kafka's producers have numbers of their own.
-        let deduplication = self.deduplication.as_mut().filter(|_| batch.is_none());
-        let is_repeated = repeats.is_some()
-            || deduplication.as_ref().is_some_and(|known| !known.is_new(&producer.name, highest, &summary));
-        let (position, index, kind) = match is_repeated {
-            true => match self.in_flight.back() {
+        let send =
+            Sending { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
+        let verdict = match &self.deduplication {
+            _ if repeats.is_some() => Verdict::Duplicate,
+            Some(known) => known.sequences.judge(&send, &publish.headers_and_payload, &summary),
+            None => Verdict::Store(publish.headers_and_payload.clone(), None),
+        };
+        let (position, index, kind) = match verdict {
+            Verdict::Duplicate => match self.in_flight.back() {
                 Some(last) => (last.position, repeats, Kind::Repeated),
                 None => return producer.client.receipt(repeated(&publish, repeats)),
             },
-            false => match store(&publish.headers_and_payload, &summary, batch.as_ref(), base) {
+            Verdict::Store(entry, identity) => match store(&entry, &summary, batch.as_ref(), base) {
                 Ok((position, index)) => {
-                    let count = |known: &mut Deduplication| {
-                        (producer.name.clone(), known.push(&producer.name, highest, &summary, base.now_ms()))
-                    };
-                    (position, index, Kind::Entry(deduplication.map(count)))
+                    if let Some((known, identity)) = self.deduplication.as_mut().zip(identity.as_ref()) {
+                        known.sequences.push(identity, base.now_ms());
+                    }
+                    publish.headers_and_payload = entry;
+                    (position, index, Kind::Entry(identity))
                 }
                 Err(AppendRefused { reason: Refusal::QueueFull, .. }) => {
                     return self.deferred.push_back(publish);
@@ -224,7 +233,7 @@ impl Publishing {
                 }
             };
             if let Some(known) = &mut self.deduplication {
-                known.confirm(counted, now);
+                known.confirm(counted.as_ref(), now);
             }
             if let Some((first, index)) = entry.index.zip(base.index.as_mut()) {
                 index.confirm(first, entry.summary.num_messages);
@@ -250,7 +259,9 @@ impl Publishing {
     fn settle(&mut self, key: ProducerKey, serial: u64, base: &Base) {
         let Some(producer) = self.producers.get_mut(key).filter(|p| p.serial == serial) else { return };
         producer.in_flight = producer.in_flight.saturating_sub(1);
-        if producer.closing.is_some() {
+        if producer.interruption.is_some() {
+            self.finish_interruption(key);
+        } else if producer.closing.is_some() {
             self.finish_closing(key, base);
         }
     }

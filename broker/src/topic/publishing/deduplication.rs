@@ -9,16 +9,16 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::Publishing;
-use super::sequences::{Numbered, Sequences};
+use super::identity::Identity;
+use super::sequences::Sequences;
 use crate::cursor::{Cursor, CursorError, CursorStore};
-use crate::managed_ledger::{LedgerList, MarkDelete};
+use crate::managed_ledger::{LedgerList, MarkDelete, MlReader};
 use crate::topic::base::Base;
 use crate::topic::delivery::parse;
 use crate::topic::error::TopicError;
 use crate::topic::request::Name;
 use crate::topic::subscription::{Durability, take_up_cursor};
 use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::message::Summary;
 
 /// Pulsar's name of the cursor.
 pub(crate) const CURSOR: &str = "pulsar.dedup";
@@ -33,9 +33,14 @@ const SNAPSHOT_AFTER: Duration = Duration::from_secs(120);
 const REPLAY_ENTRIES: usize = 1_000;
 const REPLAY_BYTES: usize = 4 << 20;
 
+/// Limits of the search for the entries behind an unversioned snapshot. The topic waits for it, once.
+const VERIFY_ENTRIES_MAX: usize = 100_000;
+const VERIFY_BYTES_MAX: usize = 64 << 20;
+const VERIFY_PAGE_ENTRIES: usize = 64;
+
 /// Only there while deduplication is on.
 pub(crate) struct Deduplication {
-    sequences: Sequences,
+    pub(super) sequences: Sequences,
     cursor: Cursor,
     durability: Durability,
     /// Entries that became durable since the last snapshot, and when the next one is due for the first of them.
@@ -57,18 +62,10 @@ impl Deduplication {
         [self.snapshot_at, self.durability.deadline()].into_iter().flatten().min()
     }
 
-    pub(crate) fn is_new(&self, producer: &str, highest: u64, entry: &Summary) -> bool {
-        self.sequences.is_new(producer, highest, entry)
-    }
-
-    pub(crate) fn push(&mut self, producer: &Name, highest: u64, entry: &Summary, now_ms: u64) -> Numbered {
-        self.sequences.push(producer, highest, entry, now_ms)
-    }
-
     /// An entry is durable. One that was not counted moves the cursor all the same, or that would hold its ledger.
-    pub(crate) fn confirm(&mut self, counted: Option<(Name, Numbered)>, now: Duration) {
-        if let Some((producer, numbered)) = counted {
-            self.sequences.confirm(&producer, numbered);
+    pub(super) fn confirm(&mut self, counted: Option<&Identity>, now: Duration) {
+        if let Some(entry) = counted {
+            self.sequences.confirm(entry);
         }
         self.entries += 1;
         self.snapshot_at.get_or_insert(now + self.snapshot_after);
@@ -118,11 +115,10 @@ impl Publishing {
             return durability.delete().await;
         }
         let now_ms = base.now_ms();
-        let mut sequences = Sequences::default();
-        for (producer, highest) in cursor.properties() {
-            if let Ok(highest) = u64::try_from(*highest) {
-                sequences.restore(producer.as_str().into(), highest, now_ms);
-            }
+        let (mut sequences, is_unversioned) = Sequences::restore(cursor.properties(), now_ms);
+        if is_unversioned {
+            let reader = base.log.stored()?.reader();
+            verify(&mut sequences, cursor.mark_delete(), base.log.ledgers(), reader, &base.name).await;
         }
         let (list, reader) = (base.log.ledgers(), base.log.stored()?.reader());
         let mut from = list.next_after(cursor.mark_delete());
@@ -135,7 +131,8 @@ impl Publishing {
             from = list.next_valid(*end);
             entries += read.len() as u64;
             for (position, stored) in read {
-                sequences.replay(&parse(position, stored).summary, now_ms);
+                let entry = parse(position, stored);
+                sequences.replay(&entry.bytes, &entry.summary, now_ms);
             }
         }
         let snapshot_after = base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER);
@@ -227,5 +224,46 @@ impl Publishing {
         let Some(mut deduplication) = self.deduplication else { return std::future::ready(Ok(())).boxed() };
         deduplication.take_snapshot(list);
         async move { deduplication.durability.close(&deduplication.cursor).await }.boxed()
+    }
+}
+
+/// Checks the sequence ids of an unversioned snapshot against each producer's last entry at or before `mark`. An id whose entry
+/// is not found stays unverified.
+async fn verify(
+    sequences: &mut Sequences,
+    mark: MarkDelete,
+    list: &LedgerList,
+    reader: MlReader,
+    topic: &str,
+) {
+    let newest = list.previous(list.next_after(mark));
+    let mut backwards =
+        std::iter::successors(newest, |position| list.previous(*position)).take(VERIFY_ENTRIES_MAX);
+    let mut bytes = 0;
+    while bytes < VERIFY_BYTES_MAX && sequences.has_unverified() {
+        let page: Vec<_> = backwards.by_ref().take(VERIFY_PAGE_ENTRIES).collect();
+        let (Some(&last), Some(&first)) = (page.first(), page.last()) else { return };
+        let mut entries = Vec::new();
+        let mut from = first;
+        while from <= last {
+            let read = match reader.read(from, VERIFY_PAGE_ENTRIES, REPLAY_BYTES, last).await {
+                Ok(read) => read,
+                Err(error) => {
+                    return tracing::warn!(
+                        topic,
+                        %error,
+                        "could not check the deduplication snapshot against the log; resent messages may be stored twice"
+                    );
+                }
+            };
+            let Some((end, _)) = read.last() else { return };
+            from = list.next_valid(*end);
+            bytes += read.iter().map(|(_, stored)| stored.len()).sum::<usize>();
+            if bytes > 2 * VERIFY_BYTES_MAX {
+                return;
+            }
+            entries.extend(read.into_iter().map(|(position, stored)| parse(position, stored)));
+        }
+        entries.iter().rev().for_each(|entry| sequences.verify(&entry.bytes, &entry.summary));
     }
 }

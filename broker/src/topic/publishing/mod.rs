@@ -2,9 +2,13 @@
 
 mod appending;
 mod deduplication;
+mod gaps;
+mod identity;
+mod interruption;
 mod joining;
 mod names;
 mod producers;
+mod progress;
 mod sequences;
 
 use std::collections::VecDeque;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 
+use super::interruption::Interruption;
 use super::joining::stored_epoch;
+use super::progress::ClientTraits;
 use crate::managed_ledger::ManagedLedger;
 use crate::topic::client::{Attached, Client, ConnectionId};
 use crate::topic::departed::Leaving;
@@ -22,6 +24,7 @@ pub(super) struct Producer {
     pub key: ProducerKey,
     pub name: Name,
     pub epoch: u64,
+    pub traits: ClientTraits,
     pub user_provided_name: bool,
     pub access_mode: AccessMode,
     pub topic_epoch: Option<u64>,
@@ -35,6 +38,8 @@ pub(super) struct Producer {
     pub in_flight: usize,
     /// CLOSE_PRODUCER came; answered when nothing is in flight.
     pub closing: Option<Reply<()>>,
+    /// One of its messages was not stored. Later ones are ignored, and it is disconnected when nothing is in flight.
+    pub interruption: Option<Interruption>,
     /// Tells this producer from an earlier one under the same key.
     pub serial: u64,
     /// PRODUCER commands that wait for exclusive access answer to this request.
@@ -69,7 +74,9 @@ pub(super) struct Producers {
 
 impl Producer {
     pub(super) fn new(request: AddProducer, name: String, now: std::time::Duration, now_ms: u64) -> Self {
+        let is_go = ["Pulsar-Go", "Pulsar Go"].iter().any(|name| request.client.version().starts_with(name));
         Producer {
+            traits: ClientTraits { is_reconnected: request.epoch > 0, reorders: is_go },
             key: request.key,
             name: Arc::from(name),
             epoch: request.epoch,
@@ -84,6 +91,7 @@ impl Producer {
             chunks: Counter::new(now),
             in_flight: 0,
             closing: None,
+            interruption: None,
             serial: 0,
             request_id: request.request_id,
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::support::*;
+use crate::cursor::{Cursor, CursorStore};
 use crate::managed_ledger::test_store::Lost;
 use crate::policies::{Fixed, TopicPolicies};
 use crate::topic::*;
@@ -68,19 +69,21 @@ async fn a_table_that_could_not_be_deleted_goes_with_the_topic() {
 }
 
 fn send(peer: &Peer, sequence_id: u64) {
-    let metadata = api::MessageMetadata {
-        producer_name: "p".into(),
-        sequence_id,
-        publish_time: 1,
-        ..Default::default()
-    };
+    send_with(peer, metadata(sequence_id), sequence_id.to_string().as_bytes());
+}
+
+fn metadata(sequence_id: u64) -> api::MessageMetadata {
+    api::MessageMetadata { producer_name: "p".into(), sequence_id, publish_time: 1, ..Default::default() }
+}
+
+fn send_with(peer: &Peer, metadata: api::MessageMetadata, payload: &[u8]) {
     peer.topic.publish(Publish {
         key: peer.producer(0),
-        sequence_id,
-        highest_sequence_id: None,
+        sequence_id: metadata.sequence_id,
+        highest_sequence_id: metadata.highest_sequence_id,
         is_chunk: false,
         format: Format::Pulsar,
-        headers_and_payload: entry::build(&metadata, sequence_id.to_string().as_bytes()),
+        headers_and_payload: entry::build(&metadata, payload),
         ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
     });
 }
@@ -173,6 +176,87 @@ async fn deduplication_is_switched_on_and_off_while_the_topic_is_used() {
         [7, 7].into_iter().for_each(|n| send(&peer, n));
         assert_eq!(receipts(&mut peer, 2).await, [(7, true), (7, stored)]);
     }
-    let names = crate::cursor::CursorStore::list(&world.env.managed_ledgers, "public/default/persistent/t");
+    let names = CursorStore::list(&world.env.managed_ledgers, "public/default/persistent/t");
     assert!(names.await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_copy_of_a_producers_message_does_not_count_as_its_own_after_a_crash() {
+    let world = with_deduplication().await;
+    let mut copier = Peer::producing(&world.topic().await).await;
+    send(&copier, 1_000);
+    copier.receipts(1).await;
+    let mut peer = Peer::new(&world.topic().await);
+    assert_eq!(connect(&peer).await, -1);
+    send(&peer, 0);
+    assert_eq!(receipts(&mut peer, 1).await, [(0, true)]);
+}
+
+#[tokio::test]
+async fn nothing_is_stored_behind_a_refused_message_until_the_producer_reconnects() {
+    let world = with_deduplication().await;
+    let topic = world.topic().await;
+    topic.set_policies(TopicPolicies {
+        deduplication: true,
+        message_bytes_max: Some(100),
+        ..Default::default()
+    });
+    let mut peer = Peer::new(&topic);
+    connect(&peer).await;
+    send(&peer, 0);
+    send_with(&peer, metadata(1), &[0; 200]);
+    send(&peer, 2);
+    assert_eq!(receipts(&mut peer, 1).await, [(0, true)]);
+    assert!(matches!(peer.next().await, Told::Refused { sequence_id: 1, .. }));
+    assert!(matches!(peer.next().await, Told::Detached { .. }));
+
+    // The same holds for a message that arrives with a wrong checksum.
+    assert_eq!(connect(&peer).await, 0);
+    topic.note_refused_send(peer.producer(0));
+    send(&peer, 2);
+    assert!(matches!(peer.next().await, Told::Detached { .. }));
+
+    assert_eq!(connect(&peer).await, 0);
+    [1, 2].into_iter().for_each(|n| send(&peer, n));
+    assert_eq!(receipts(&mut peer, 2).await, [(1, true), (2, true)]);
+}
+
+/// Release 0b170d4 added the size of a batch to the id of its last message, and kept the sum in its snapshots.
+#[tokio::test]
+async fn an_overestimated_id_in_an_unversioned_snapshot_is_corrected_from_the_log() {
+    let mut world = World::start().await;
+    let topic = world.topic().await;
+    topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+    let mut peer = Peer::new(&topic);
+    connect(&peer).await;
+    let by_key = api::MessageMetadata {
+        highest_sequence_id: Some(99),
+        num_messages_in_batch: Some(100),
+        ..metadata(99)
+    };
+    send_with(&peer, by_key, b"");
+    (0..200).for_each(|n| {
+        send_with(&peer, api::MessageMetadata { producer_name: "q".into(), ..metadata(n) }, b"")
+    });
+    let last = *peer.receipts(201).await.last().unwrap();
+    topic.close(CloseReason::Unload).await.unwrap();
+    topic.closed().await;
+    let mut cursor = Cursor::new(last.into());
+    cursor.set_properties(vec![("p".into(), 198), ("q".into(), 199)]);
+    let (env, log) = (&world.env, "public/default/persistent/t");
+    let store = CursorStore::create(
+        &env.managed_ledgers,
+        &env.config,
+        log,
+        DEDUPLICATION_CURSOR,
+        cursor.snapshot(),
+        Default::default(),
+    );
+    drop(store.await.unwrap());
+
+    world.env.policies = Arc::new(Fixed(TopicPolicies { deduplication: true, ..Default::default() }));
+    let mut peer = Peer::new(&world.topic().await);
+    assert_eq!(connect(&peer).await, 99);
+    [99, 100].into_iter().for_each(|n| send(&peer, n));
+    assert_eq!(receipts(&mut peer, 2).await, [(99, false), (100, true)]);
 }

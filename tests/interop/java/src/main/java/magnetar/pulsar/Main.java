@@ -47,6 +47,8 @@ public final class Main {
             case "delays" -> Delays::run;
             case "positions" -> Positions::run;
             case "compaction" -> Compaction::run;
+            case "deduplication" -> Deduplication::ofProducers;
+            case "replicator" -> Deduplication::ofReplicators;
             case "churn" -> Churn::run;
             default -> throw new IllegalArgumentException("no subject " + name);
         };

@@ -74,6 +74,7 @@ public final class Scalable {
             case "seek" -> aSubscriptionSkipsAndGoesBack();
             case "lost_ack" -> aLostAcknowledgementAtTheEndOfASegmentHoldsNothingUp();
             case "bursts" -> aProducerThatIsBusyAtEachChangeGetsAllItsReceipts();
+            case "deduplication" -> deduplicationDropsNoNewMessageAfterAKill();
             case "idle_regular" -> manyTopicsRest("persistent");
             case "idle_scalable" -> manyTopicsRest("topic");
             case "reshaping" -> new Reshaping(topic).nothingIsLostOrReordered();
@@ -117,6 +118,21 @@ public final class Scalable {
                 queue.checkExactly(sentFrom(before));
                 stream.checkExactly(sentFrom(before));
             }
+        }
+    }
+
+    /** The client gives a batch the sequence id of its last message. */
+    private void deduplicationDropsNoNewMessageAfterAKill() throws Exception {
+        topic.policy("deduplication", "true");
+        try (Producer<String> producer = topic.producer()) {
+            sent.send(producer, 10 * COUNT);
+            Broker.kill();
+            for (int round = 0; round < 10; round++) {
+                sent.send(producer, 1);
+            }
+        }
+        try (Received all = new Received("deduplicated", true).by(topic.stream("all").subscribe())) {
+            all.checkExactly(sent.confirmed());
         }
     }
 

@@ -1,0 +1,196 @@
+//! How far one sender has come, and the rules that decide whether its next entry is a duplicate. No IO.
+//!
+//! A duplicate is acknowledged and dropped. Whenever the rules cannot be sure, the entry counts as new.
+
+use prost::Message;
+
+use super::gaps::Gaps;
+use super::identity::{Identity, Place};
+
+/// A replicator resends its unacknowledged entries, which can span a ledger rollover in the source.
+const SOURCE_LEDGERS_KEPT: usize = 2;
+
+/// The summary of a sender's entries. Snapshots store it in this encoding.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Progress {
+    /// The highest sequence id that an entry stated. Every message of the producer up to this id is in the log, except for `gaps`.
+    #[prost(uint64, optional, tag = "1")]
+    pub highest: Option<u64>,
+    /// `highest` comes from a snapshot without a version. Its writer may have estimated the id, and too high.
+    #[prost(bool, tag = "2")]
+    pub is_unverified: bool,
+    /// The latest [`Place::Batch`].
+    #[prost(message, optional, tag = "3")]
+    batch: Option<Batch>,
+    /// The latest chunk of a message that is still incomplete.
+    #[prost(message, optional, tag = "4")]
+    chunk: Option<Chunk>,
+    /// The latest ledgers of a source cluster, oldest first.
+    #[prost(message, repeated, tag = "5")]
+    source_ledgers: Vec<SourceLedger>,
+    /// Ids below `highest` that may still arrive. `None` if there are none.
+    #[prost(message, optional, tag = "6")]
+    gaps: Option<Gaps>,
+}
+
+/// The facts about a producer's client that bear on the decision, and are not in the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClientTraits {
+    /// The producer kept its own count over a reconnect, instead of starting from the id that the broker reported.
+    pub is_reconnected: bool,
+    /// The client library may send ids out of order; see [`Gaps`].
+    pub reorders: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Batch {
+    #[prost(uint64, tag = "1")]
+    publish_ms: u64,
+    #[prost(uint64, tag = "2")]
+    sequence_id: u64,
+    #[prost(uint32, tag = "3")]
+    messages: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Chunk {
+    #[prost(uint64, tag = "1")]
+    publish_ms: u64,
+    #[prost(uint64, tag = "2")]
+    sequence_id: u64,
+    #[prost(int32, tag = "3")]
+    chunk_id: i32,
+}
+
+/// The entries that arrived from one ledger of the source, in ascending order.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct SourceLedger {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(uint64, tag = "2")]
+    first_entry: u64,
+    #[prost(uint64, tag = "3")]
+    last_entry: u64,
+    #[prost(uint64, tag = "4")]
+    publish_ms_max: u64,
+}
+
+impl Progress {
+    /// Whether the entry is a duplicate. `highest_in_batch` is expensive, and is called only for a batch that an application sends
+    /// again.
+    pub(super) fn contains(
+        &self,
+        entry: &Identity,
+        client: ClientTraits,
+        highest_in_batch: impl FnOnce() -> Option<u64>,
+    ) -> bool {
+        let trusted = self.highest.filter(|_| !(self.is_unverified && client.is_reconnected));
+        let is_stored = |sequence_id: u64| trusted.is_some_and(|highest| sequence_id <= highest);
+        let is_overtaken = |sequence_id: u64| {
+            client.reorders && self.gaps.as_ref().is_some_and(|gaps| gaps.contains(sequence_id))
+        };
+        match entry.place {
+            Place::Message { sequence_id } => is_stored(sequence_id) && !is_overtaken(sequence_id),
+            Place::Range { highest } => is_stored(highest),
+            Place::Batch { sequence_id, messages } => {
+                // Batches do not overtake each other.
+                let follows_batches = self.batch.is_none_or(|last| sequence_id > last.sequence_id);
+                if !is_stored(sequence_id) || (follows_batches && is_overtaken(sequence_id)) {
+                    return false;
+                }
+                // A client library resends a batch unchanged, and creates its batches in this order.
+                if self.batch.is_some_and(|last| {
+                    (entry.publish_ms, sequence_id) <= (last.publish_ms, last.sequence_id)
+                }) {
+                    return true;
+                }
+                // The application sends messages again, and new ones may share a batch with them.
+                let repeats_last = self
+                    .batch
+                    .is_some_and(|last| sequence_id == last.sequence_id && messages <= last.messages);
+                highest_in_batch().is_some_and(|highest| repeats_last || is_stored(highest))
+            }
+            // The successor of a producer that died within a message reuses its sequence id, and with it the chunks' uuid.
+            // Only the publish time tells the two messages apart.
+            Place::Chunk { sequence_id, chunk_id } => {
+                (is_stored(sequence_id) && !is_overtaken(sequence_id))
+                    || self.chunk.is_some_and(|last| {
+                        (sequence_id, entry.publish_ms) == (last.sequence_id, last.publish_ms)
+                            && chunk_id <= last.chunk_id
+                    })
+            }
+            // A source that was rebuilt uses the same positions again, for messages with later publish times.
+            Place::Replicated { ledger, entry: entry_id } => self.source_ledgers.iter().any(|seen| {
+                seen.id == ledger
+                    && (seen.first_entry..=seen.last_entry).contains(&entry_id)
+                    && entry.publish_ms <= seen.publish_ms_max
+            }),
+        }
+    }
+
+    /// Counts the sender's next entry in the log.
+    pub(super) fn record(&mut self, entry: &Identity) {
+        let publish_ms = entry.publish_ms;
+        match entry.place {
+            Place::Message { sequence_id } => {
+                self.track_gaps(sequence_id);
+                self.complete(sequence_id);
+            }
+            Place::Range { highest } => {
+                self.gaps = None;
+                self.complete(highest);
+            }
+            Place::Batch { sequence_id, messages } => {
+                self.track_gaps(sequence_id);
+                self.complete(sequence_id);
+                self.batch = Some(Batch { publish_ms, sequence_id, messages });
+            }
+            Place::Chunk { sequence_id, chunk_id } => {
+                self.chunk = Some(Chunk { publish_ms, sequence_id, chunk_id })
+            }
+            Place::Replicated { ledger, entry } => self.record_replicated(ledger, entry, publish_ms),
+        }
+    }
+
+    fn track_gaps(&mut self, sequence_id: u64) {
+        let next = self.highest.map_or(0, |highest| highest + 1);
+        let continues_batch = self.batch.is_some_and(|last| {
+            Some(last.sequence_id) == self.highest
+                && sequence_id == last.sequence_id + u64::from(last.messages)
+        });
+        let mut gaps = self.gaps.take().unwrap_or_default();
+        if sequence_id < next {
+            gaps.fill(sequence_id);
+        } else if !continues_batch {
+            gaps.open(next..sequence_id);
+        }
+        self.gaps = (!gaps.is_empty()).then_some(gaps);
+    }
+
+    fn complete(&mut self, sequence_id: u64) {
+        let verified = self.highest.filter(|_| !self.is_unverified);
+        self.highest = verified.max(Some(sequence_id));
+        self.is_unverified = false;
+        self.chunk = None;
+    }
+
+    fn record_replicated(&mut self, ledger: u64, entry: u64, publish_ms: u64) {
+        let ledgers = &mut self.source_ledgers;
+        // The source was rebuilt or its cursor was rewound: earlier positions say nothing about what follows.
+        if ledgers.last().is_some_and(|last| (ledger, entry) <= (last.id, last.last_entry)) {
+            ledgers.clear();
+        }
+        if let Some(last) = ledgers.last_mut().filter(|last| last.id == ledger) {
+            last.last_entry = entry;
+            last.publish_ms_max = last.publish_ms_max.max(publish_ms);
+        } else {
+            ledgers.drain(..ledgers.len().saturating_sub(SOURCE_LEDGERS_KEPT - 1));
+            ledgers.push(SourceLedger {
+                id: ledger,
+                first_entry: entry,
+                last_entry: entry,
+                publish_ms_max: publish_ms,
+            });
+        }
+    }
+}
