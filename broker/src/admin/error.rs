@@ -163,6 +163,9 @@ impl From<StoreError> for AdminError {
     fn from(error: StoreError) -> Self {
         match &error {
             StoreError::NotFound(_) => Self::new(StatusCode::NOT_FOUND, error.to_string()),
+            StoreError::Schema(refusal) if refusal.is_invalid() => {
+                Self::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
+            }
             StoreError::Exists(_)
             | StoreError::NotEmpty(_)
             | StoreError::Schema(_)

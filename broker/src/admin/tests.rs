@@ -279,7 +279,17 @@ async fn a_schema_is_stored_and_read_back() {
     let admin = Admin::start().await;
     let path = "/admin/v2/schemas/public/default/t";
     assert_eq!(admin.get(&format!("{path}/schema")).await.status, 404);
-    let schema = json!({"type": "AVRO", "schema": "{\"type\":\"record\"}", "properties": {"a": "b"}});
+    let schema = json!({"type": "AVRO", "schema": "{\"type\":\"int\"}", "properties": {"a": "b"}});
+    for invalid in ["{\"type\":\"record\"}".to_owned(), "[".repeat(5_000) + &"]".repeat(5_000)] {
+        for rest in ["schema", "compatibility"] {
+            assert_eq!(
+                admin
+                    .status("POST", &format!("{path}/{rest}"), json!({"type": "AVRO", "schema": invalid}))
+                    .await,
+                422
+            );
+        }
+    }
     let posted = admin.call("POST", &format!("{path}/schema"), &schema.to_string()).await;
     assert_eq!(posted.json(), json!({"version": 0}));
     let read = admin.get(&format!("{path}/schema/0")).await.json();

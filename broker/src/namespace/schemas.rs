@@ -88,7 +88,7 @@ impl SchemaRegistry {
         }
     }
 
-    /// The version of this schema: the one that means the same, or a new one if the strategy allows. It is
+    /// The version of this schema: the one that means the same, or a new one if it is valid and the strategy allows. It is
     /// stored only if no other version was added since the check.
     pub async fn add(
         &self,
@@ -101,7 +101,7 @@ impl SchemaRegistry {
             if let Some(version) = version_of(&known, schema) {
                 return Ok(version);
             }
-            schemas::check(strategy, &numbered(&known), schema)?;
+            check_new(strategy, &known, schema)?;
             let record =
                 SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };
             if self.append(topic, next, record).await? {
@@ -136,7 +136,7 @@ impl SchemaRegistry {
         let known = self.all(topic).await?;
         match version_of(&known, schema) {
             Some(_) => Ok(()),
-            None => Ok(schemas::check(strategy, &numbered(&known), schema)?),
+            None => check_new(strategy, &known, schema),
         }
     }
 
@@ -199,6 +199,11 @@ pub fn version_of(known: &[Numbered], schema: &api::Schema) -> Option<u64> {
     schemas::version_of(known.iter().map(|(version, record)| (*version, &record.schema)), schema)
 }
 
+fn check_new(strategy: Strategy, known: &[Numbered], schema: &api::Schema) -> Result<(), StoreError> {
+    schemas::validate(schema)?;
+    Ok(schemas::check(strategy, &numbered(known), schema)?)
+}
+
 fn tells_the_data((_, record): &Numbered) -> bool {
     !schemas::is_of_bytes(&record.schema)
 }
@@ -223,5 +228,35 @@ fn decode(key: String, bytes: Bytes) -> Result<Numbered, StoreError> {
         (Some(version), Ok(record)) => Ok((version, record)),
         (None, _) => Err(StoreError::Corrupt { key, reason: "its name is no version".into() }),
         (_, Err(error)) => Err(StoreError::Corrupt { key, reason: error.to_string() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use magnetar_common::clock::ManualClock;
+    use magnetar_common::metadata::MemoryStore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_invalid_schema_is_refused_unless_an_earlier_release_has_stored_it() {
+        let registry = SchemaRegistry::new(Arc::new(MemoryStore::new()), ManualClock::new());
+        let topic: TopicName = "persistent://public/default/t".parse().expect("a name");
+        let schema = api::Schema {
+            schema_data: "{".into(),
+            r#type: api::schema::Type::Avro.into(),
+            ..Default::default()
+        };
+        let strategy = Strategy::AlwaysCompatible;
+        let is_invalid = |error| matches!(error, StoreError::Schema(refusal) if refusal.is_invalid());
+        assert!(registry.add(&topic, &schema, strategy).await.is_err_and(is_invalid));
+        assert!(registry.check_consumer(&topic, &schema, strategy, true).await.is_err_and(is_invalid));
+
+        let record = SchemaRecord { schema: schema.clone(), ..Default::default() };
+        assert!(registry.append(&topic, 0, record).await.expect("a write"));
+        assert_eq!(registry.add(&topic, &schema, strategy).await.expect("its version"), 0);
+        registry.check_consumer(&topic, &schema, strategy, true).await.expect("a known schema");
     }
 }

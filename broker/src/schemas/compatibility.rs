@@ -6,16 +6,37 @@ use magnetar_proto::pulsar::api::schema::Type;
 use super::strategy::Strategy;
 use super::{avro, key_value, protobuf};
 
-/// Why a schema may not follow another.
+/// Why a schema may not follow another, or is not valid at all.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the schema does not follow version {version} ({strategy}): {reason}")]
 pub struct Incompatible {
     /// The earlier version that stands against it.
     pub version: u64,
-    /// Pulsar's name of the strategy.
+    /// Pulsar's name of the strategy. Empty if the schema is not valid; `version` means nothing then.
     pub strategy: &'static str,
     /// Which part of it, and why.
     pub reason: String,
+}
+
+impl Incompatible {
+    pub(super) fn invalid(reason: String) -> Self {
+        Incompatible { version: 0, strategy: "", reason }
+    }
+
+    /// Whether the schema is refused whatever the topic's other schemas are.
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.strategy.is_empty()
+    }
+}
+
+impl std::fmt::Display for Incompatible {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Incompatible { version, strategy, reason } = self;
+        if self.is_invalid() {
+            write!(f, "the schema definition is not valid: {reason}")
+        } else {
+            write!(f, "the schema does not follow version {version} ({strategy}): {reason}")
+        }
+    }
 }
 
 /// Of type NONE: clients say with it that they send or take bytes, whatever is in them. It follows every schema, and every

@@ -12,9 +12,11 @@ mod protobuf_json;
 mod protobuf_pool;
 mod same;
 mod strategy;
+mod validation;
 
 pub(crate) use codec::Codec;
 pub use codec::Format;
 pub use compatibility::{Incompatible, check, check_consumer, is_of_bytes};
 pub use same::version_of;
 pub use strategy::{Rule, Strategy};
+pub(crate) use validation::validate;

@@ -14,6 +14,8 @@ const NAMES_BYTES_MAX: u64 = 8 << 20;
 /// What one takes beside its name, about.
 const MEMBER_BYTES: u64 = 128;
 
+const TOO_LARGE: &str = "the descriptors have too many or too long names";
+
 /// A PROTOBUF_NATIVE schema: the root message's name, and all messages by full name.
 pub(super) struct Schema {
     root: String,
@@ -33,6 +35,14 @@ impl Schema {
             false => Err(format!("message {root} is not among the descriptors")),
         }
     }
+
+    /// Checks that the schema is well-formed. A schema that is only too large for [`Self::parse`] passes.
+    pub(super) fn check(data: &[u8]) -> Result<(), String> {
+        match Schema::parse(data) {
+            Err(reason) if reason != TOO_LARGE => Err(reason),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The name of the root message, and the files.
@@ -43,11 +53,7 @@ pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), St
     let root = text("rootMessageTypeName")?.to_owned();
     let set = decode_base64(text("fileDescriptorSet")?.as_bytes()).ok_or("the descriptors are no base64")?;
     let set = FileDescriptorSet::decode(set).map_err(|error| format!("the descriptors: {error}"))?;
-    if is_modest(&set) {
-        Ok((root, set))
-    } else {
-        Err("the descriptors have too many or too long names".into())
-    }
+    if is_modest(&set) { Ok((root, set)) } else { Err(TOO_LARGE.into()) }
 }
 
 /// Whether its full names fit into memory: each repeats those around it.

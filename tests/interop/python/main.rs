@@ -94,6 +94,11 @@ fn deduplication() -> Result<()> {
 }
 
 #[test]
+fn schemas() -> Result<()> {
+    run("test_schemas")
+}
+
+#[test]
 fn entry_filters() -> Result<()> {
     run("test_entry_filters")
 }

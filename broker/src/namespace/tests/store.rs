@@ -151,7 +151,7 @@ async fn the_same_schema_keeps_its_version() {
     let schema = |data: &'static [u8]| api::Schema {
         name: "s".into(),
         schema_data: bytes::Bytes::from_static(data),
-        r#type: api::schema::Type::Json as i32,
+        r#type: api::schema::Type::External as i32,
         properties: Vec::new(),
     };
     let add = async |data: &'static [u8]| {

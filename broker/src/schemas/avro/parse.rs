@@ -84,10 +84,20 @@ pub(in crate::schemas) struct Schema {
 impl Schema {
     /// Reads the JSON of a schema; the error says what is wrong with it.
     pub(in crate::schemas) fn parse(text: &[u8]) -> Result<Schema, String> {
-        let json: Value = serde_json::from_slice(text).map_err(|error| format!("not JSON: {error}"))?;
+        let json = read_json(text)?;
         let mut parser = Parser::default();
-        let root = parser.parse(&json, "")?;
+        let root = parser.parse_root(&json)?;
         Ok(Schema { types: parser.types, root })
+    }
+
+    /// Checks that the schema is well-formed. A schema that has only too many types for [`Self::parse`] passes.
+    pub(in crate::schemas) fn check(text: &[u8]) -> Result<(), String> {
+        let json = read_json(text)?;
+        let mut parser = Parser::default();
+        match parser.parse_root(&json) {
+            Err(reason) if parser.types.len() < TYPES_MAX => Err(reason),
+            _ => Ok(()),
+        }
     }
 
     /// Whether a value does not show which branch of this union it is of.
@@ -117,14 +127,29 @@ impl Schema {
     }
 }
 
+fn read_json(text: &[u8]) -> Result<Value, String> {
+    serde_json::from_slice(text).map_err(|error| format!("not JSON: {error}"))
+}
+
 #[derive(Default)]
-struct Parser {
+struct Parser<'a> {
     types: Vec<Type>,
     /// By full name.
     named: HashMap<String, Id>,
+    /// The JSON of each named type that is defined so far. A name may be used before its definition, as in Avro 1.12.
+    definitions: HashMap<Id, &'a Map<String, Value>>,
 }
 
-impl Parser {
+impl<'a> Parser<'a> {
+    fn parse_root(&mut self, json: &'a Value) -> Result<Id, String> {
+        let root = self.parse(json, "")?;
+        let undefined = self.named.iter().filter(|(_, id)| !self.definitions.contains_key(id));
+        match undefined.map(|(name, _)| name).min() {
+            Some(name) => Err(format!("type {name} is not defined")),
+            None => Ok(root),
+        }
+    }
+
     fn push(&mut self, of: Type) -> Result<Id, String> {
         if self.types.len() >= TYPES_MAX {
             return Err(format!("more than {TYPES_MAX} types"));
@@ -133,7 +158,7 @@ impl Parser {
         Ok(self.types.len() - 1)
     }
 
-    fn parse(&mut self, json: &Value, namespace: &str) -> Result<Id, String> {
+    fn parse(&mut self, json: &'a Value, namespace: &str) -> Result<Id, String> {
         match json {
             Value::String(name) => self.named(name, namespace),
             Value::Array(branches) => {
@@ -156,10 +181,23 @@ impl Parser {
             return self.push(Type::Primitive(primitive));
         }
         let known = self.named.get(&full_name(name, namespace)).or_else(|| self.named.get(name));
-        known.copied().ok_or_else(|| format!("type {name} is used before it is defined"))
+        match known {
+            Some(id) => Ok(*id),
+            None => self.reserve(full_name(name, namespace)),
+        }
     }
 
-    fn complex(&mut self, kind: &str, object: &Map<String, Value>, namespace: &str) -> Result<Id, String> {
+    /// Returns the id of a named type. Its place holds a null type until the definition is parsed.
+    fn reserve(&mut self, full_name: String) -> Result<Id, String> {
+        if let Some(id) = self.named.get(&full_name) {
+            return Ok(*id);
+        }
+        let id = self.push(Type::Primitive(Primitive::Null))?;
+        self.named.insert(full_name, id);
+        Ok(id)
+    }
+
+    fn complex(&mut self, kind: &str, object: &'a Map<String, Value>, namespace: &str) -> Result<Id, String> {
         match kind {
             "array" => {
                 let items = self.parse(member(object, "items")?, namespace)?;
@@ -169,38 +207,34 @@ impl Parser {
                 let values = self.parse(member(object, "values")?, namespace)?;
                 self.push(Type::Map(values))
             }
-            "enum" => {
-                let symbols = strings(member(object, "symbols")?);
-                self.define(Type::Enum(names(object, namespace)?, symbols))
-            }
-            "fixed" => {
-                let names = names(object, namespace)?;
-                let size = member(object, "size")?.as_u64().ok_or("the size of a fixed is no number")?;
-                self.define(Type::Fixed { names, size })
-            }
-            "record" | "error" => self.record(object, namespace),
+            "enum" | "fixed" | "record" | "error" => self.define(kind, object, namespace),
             // A logical type is what it is stored as.
             name => self.named(name, namespace),
         }
     }
 
-    fn define(&mut self, of: Type) -> Result<Id, String> {
-        let (Type::Enum(names, _) | Type::Fixed { names, .. } | Type::Record { names, .. }) = &of else {
-            return self.push(of);
-        };
-        let full = names.full.clone();
-        let id = self.push(of)?;
-        match self.named.insert(full.clone(), id) {
-            None => Ok(id),
-            Some(_) => Err(format!("type {full} is defined twice")),
+    /// A named type is known before its fields are parsed, which may be of its own type. Its definition may be repeated unchanged.
+    fn define(&mut self, kind: &str, object: &'a Map<String, Value>, namespace: &str) -> Result<Id, String> {
+        let names = names(object, namespace)?;
+        let id = self.reserve(names.full.clone())?;
+        match self.definitions.insert(id, object) {
+            Some(earlier) if earlier == object => return Ok(id),
+            Some(_) => return Err(format!("type {} is defined twice", names.full)),
+            None => {}
         }
+        self.types[id] = match kind {
+            "enum" => Type::Enum(names, strings(member(object, "symbols")?)),
+            "fixed" => {
+                let size = member(object, "size")?.as_u64().ok_or("the size of a fixed is no number")?;
+                Type::Fixed { names, size }
+            }
+            _ => self.record(object, names)?,
+        };
+        Ok(id)
     }
 
-    /// The record is known by its name before its fields are, which may be of its own type.
-    fn record(&mut self, object: &Map<String, Value>, namespace: &str) -> Result<Id, String> {
-        let names = names(object, namespace)?;
+    fn record(&mut self, object: &'a Map<String, Value>, names: Names) -> Result<Type, String> {
         let inner = names.full.rsplit_once('.').map_or("", |(namespace, _)| namespace).to_owned();
-        let id = self.define(Type::Record { names: names.clone(), fields: Vec::new() })?;
         let declared = member(object, "fields")?.as_array().ok_or("the fields of a record are no list")?;
         let mut fields = Vec::with_capacity(declared.len());
         for field in declared {
@@ -212,8 +246,7 @@ impl Parser {
                 has_default: field.contains_key("default"),
             });
         }
-        self.types[id] = Type::Record { names, fields };
-        Ok(id)
+        Ok(Type::Record { names, fields })
     }
 }
 

@@ -248,7 +248,7 @@ mod tests {
         for text in bad {
             assert!(Schema::parse(text.as_bytes()).is_err(), "{text}");
         }
-        let twice = format!(r#"[{},{}]"#, record(A), record(A));
+        let twice = format!(r#"[{},{}]"#, record(A), record(""));
         assert!(Schema::parse(twice.as_bytes()).unwrap_err().contains("twice"));
     }
 }
