@@ -1,5 +1,7 @@
 //! `/brokers`: the cluster's brokers, their bundles, and the configuration of this one.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::OriginalUri;
 use axum::response::{IntoResponse, NoContent, Response};
@@ -14,6 +16,7 @@ use super::routes::Need::{Login, Public, Superuser};
 use super::routes::{get, post};
 use super::{Routes, Service, targets};
 use crate::broker::BrokerService;
+use crate::schemas::Strategy;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -118,19 +121,44 @@ async fn internal_configuration() -> Json<Value> {
     }))
 }
 
-async fn runtime_configuration(service: Service) -> Json<Value> {
+/// Returns the values in force under Pulsar's names, as text. Consoles show or hide features by them.
+async fn runtime_configuration(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {
     let config = &service.config;
-    // Pulsar gives every value as text.
-    Json(json!({
-        "clusterName": config.cluster,
-        "advertisedAddress": config.advertised_host(),
-        "managedLedgerDefaultEnsembleSize": config.ensemble.to_string(),
-        "managedLedgerDefaultWriteQuorum": config.write_quorum.to_string(),
-        "managedLedgerDefaultAckQuorum": config.ack_quorum.to_string(),
-        "maxMessageSize": config.max_message_bytes.to_string(),
-        "allowAutoTopicCreation": config.auto_create_topics.to_string(),
-        "allowAutoSubscriptionCreation": config.auto_create_subscriptions.to_string(),
-        "defaultNumberOfNamespaceBundles": config.default_bundles.to_string(),
-        "maxNumPartitionsPerPartitionedTopic": config.max_partitions.to_string(),
-    }))
+    let fixed: &[(&str, &(dyn ToString + Sync))] = &[
+        ("acknowledgmentAtBatchIndexLevelEnabled", &true),
+        ("advertisedAddress", &config.advertised_host()),
+        ("authenticationEnabled", &config.auth.is_some()),
+        ("authorizationEnabled", &config.auth.is_some()),
+        ("bindAddress", &config.bind),
+        ("clusterName", &config.cluster),
+        ("defaultNumberOfNamespaceBundles", &config.default_bundles),
+        ("delayedDeliveryEnabled", &true),
+        ("enableNonPersistentTopics", &true),
+        ("enablePackagesManagement", &false),
+        ("enablePersistentTopics", &true),
+        ("enableReplicatedSubscriptions", &false),
+        ("forceDeleteNamespaceAllowed", &true),
+        ("forceDeleteTenantAllowed", &true),
+        ("functionsWorkerEnabled", &false),
+        ("keepAliveIntervalSeconds", &config.keep_alive.as_secs()),
+        ("loadBalancerEnabled", &service.cluster.is_some()),
+        ("managedLedgerDefaultAckQuorum", &config.ack_quorum),
+        ("managedLedgerDefaultEnsembleSize", &config.ensemble),
+        ("managedLedgerDefaultWriteQuorum", &config.write_quorum),
+        ("managedLedgerMaxEntriesPerLedger", &config.ledger_entries_max),
+        ("managedLedgerMaxLedgerRolloverTimeMinutes", &(config.ledger_age_max.as_secs() / 60)),
+        ("maxMessageSize", &config.max_message_bytes),
+        ("maxNumPartitionsPerPartitionedTopic", &config.max_partitions),
+        ("scalableTopicsEnabled", &true),
+        ("schemaCompatibilityStrategy", &Strategy::default().name()),
+        // The policies of topics are kept in the metadata store, and need no system topic.
+        ("systemTopicEnabled", &false),
+        ("tlsEnabled", &config.tls.is_some()),
+        ("topicLevelPoliciesEnabled", &true),
+        ("transactionCoordinatorEnabled", &false),
+        ("webSocketServiceEnabled", &false),
+    ];
+    let mut values = service.store.broker_settings().await?.with_defaults().into_texts();
+    values.extend(fixed.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())));
+    Ok(Json(values))
 }

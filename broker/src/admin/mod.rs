@@ -5,6 +5,7 @@
 //! hold state of its own, nor touch a ledger or a cursor. Calls about a topic reach the topic's owner before the handler runs.
 
 mod anti_affinity;
+mod applied;
 mod backlog;
 mod bookie_affinity;
 mod bookies;

@@ -16,7 +16,7 @@ use super::extract::{Body, InPath, Last, Namespace, Params, Topic};
 use super::routes::Need::TenantAdmin;
 use super::routes::{delete, get, post, put};
 use super::unsupported;
-use super::{Routes, Service, dead_letters, targets};
+use super::{Routes, Service, applied, dead_letters, targets};
 use crate::access::Caller;
 use crate::broker::BrokerService;
 use crate::broker::kafka::OWN_PROPERTY;
@@ -24,7 +24,7 @@ use crate::namespace::{BY_CLUSTER, Policies, StoreError};
 use crate::policies::{Kind, POLICIES, Policy};
 
 /// Property of the record.
-const BACKLOG_QUOTAS: &str = "backlog_quota_map";
+pub(super) const BACKLOG_QUOTAS: &str = "backlog_quota_map";
 
 pub(super) fn of_namespaces() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}";
@@ -38,7 +38,9 @@ pub(super) fn of_namespaces() -> Routes {
 
 pub(super) fn of_topics() -> Routes {
     let path = "/{tenant}/{namespace}/{topic}";
-    below(path).route(&format!("{path}/policies"), delete(TenantAdmin, remove_all))
+    below(path)
+        .route(&format!("{path}/policies"), delete(TenantAdmin, remove_all))
+        .route(&format!("{path}/{{subscription}}/dispatchRate"), get(TenantAdmin, read_subscription_rate))
 }
 
 fn below(path: &str) -> Routes {
@@ -82,6 +84,8 @@ impl Level {
     fn find(&self, path: &str) -> AdminResult<&'static Policy> {
         let path_of = |policy: &Policy| match self {
             Level::Namespace(_) => policy.namespace_path,
+            // Pulsar 5 added this policy to topics, under the same path.
+            Level::Topic(_) if policy.namespace_path == "subscriptionExpirationTime" => policy.namespace_path,
             Level::Topic(_) => policy.topic_path,
         };
         POLICIES.iter().find(|policy| path_of(policy) == path).ok_or_else(|| {
@@ -104,7 +108,7 @@ impl Level {
     fn unset(&self, path: &str) -> Option<Value> {
         Some(match (path, self) {
             ("schemaValidationEnforced", _)
-            | ("dispatcherPauseOnAckStatePersistent", Level::Namespace(_)) => {
+            | ("dispatcherPauseOnAckStatePersistent" | "encryptionRequired", Level::Namespace(_)) => {
                 json!(false)
             }
             ("isAllowAutoUpdateSchema", _) => json!(true),
@@ -112,7 +116,10 @@ impl Level {
             ("schemaCompatibilityStrategy", Level::Namespace(_)) => json!("UNDEFINED"),
             ("schemaAutoUpdateCompatibilityStrategy", _) => json!("Full"),
             ("offloadThreshold" | "offloadThresholdInSeconds", Level::Namespace(_)) => json!(-1),
-            ("shadowTopics", Level::Topic(_)) => json!([]),
+            ("shadowTopics", Level::Topic(_)) | ("subscriptionTypesEnabled", Level::Namespace(_)) => {
+                json!([])
+            }
+            ("subscriptionAuthMode", _) => json!("None"),
             _ => return None,
         })
     }
@@ -155,25 +162,41 @@ impl Level {
     }
 }
 
-/// For a topic `applied=true` asks for what holds, whether it was set for the topic or for its namespace.
+/// For a topic `applied=true` asks for what holds, whether the topic, its namespace or the brokers have set it.
 async fn read(
     service: Service,
     level: Level,
     Last(path): Last<String>,
     params: Params,
 ) -> AdminResult<Response> {
+    let is_applied = params.flag("applied");
+    if is_applied && path == "replicatorDispatchRate" && matches!(level, Level::Topic(_)) {
+        return Ok(Json(applied::unlimited_dispatch_rate()).into_response());
+    }
     if unsupported::policy(&path).is_some() {
         return Ok(or_nothing(level.unset(&path)));
     }
     let property = level.find(&path)?.property;
     let mut value = level.value(&service, property).await?;
-    if let Level::Topic(topic) = &level
-        && value.is_none()
-        && params.flag("applied")
-    {
-        value = property_of(&service, topic.namespace(), property).await?;
+    if is_applied && value.as_ref().is_none_or(|value| value == "UNDEFINED") {
+        match &level {
+            Level::Topic(topic) => value = applied::of_topic(&service, topic, property).await?,
+            // Pulsar applies no other policy of a namespace.
+            Level::Namespace(_) if path == "schemaValidationEnforced" => {
+                value = applied::of_brokers(&service, property).await?
+            }
+            Level::Namespace(_) => {}
+        }
     }
     Ok(or_nothing(value.or_else(|| level.unset(&path))))
+}
+
+/// A subscription has no rate of its own, so the rate for all subscriptions of its topic applies.
+async fn read_subscription_rate(service: Service, level: Level, params: Params) -> AdminResult<Response> {
+    if !params.flag("applied") {
+        return Ok(or_nothing(None));
+    }
+    read(service, level, Last("subscriptionDispatchRate".to_owned()), params).await
 }
 
 /// The value comes in the body or, from some tools, in the query under the policy's name. Some unset a policy by setting it to
@@ -249,8 +272,14 @@ async fn remove_all(service: Service, Topic(topic): Topic) -> AdminResult<NoCont
     Ok(NoContent)
 }
 
-async fn backlog_quotas(service: Service, level: Level) -> AdminResult<Json<Value>> {
-    Ok(Json(level.value(&service, BACKLOG_QUOTAS).await?.unwrap_or_else(|| json!({}))))
+async fn backlog_quotas(service: Service, level: Level, params: Params) -> AdminResult<Json<Value>> {
+    let own = level.value(&service, BACKLOG_QUOTAS).await?.unwrap_or_else(|| json!({}));
+    match &level {
+        Level::Topic(topic) if params.flag("applied") => {
+            Ok(Json(applied::backlog_quotas(&service, topic.namespace(), own).await?))
+        }
+        _ => Ok(Json(own)),
+    }
 }
 
 async fn set_backlog_quota(
@@ -326,7 +355,15 @@ pub(super) async fn property_of(
     name: &NamespaceName,
     property: &str,
 ) -> AdminResult<Option<Value>> {
-    let policies = targets::policies(service, name).await?;
+    property_in(service, targets::policies(service, name).await?, property)
+}
+
+/// Returns one property of these policies, or `None` if it is unset.
+pub(super) fn property_in(
+    service: &BrokerService,
+    policies: Policies,
+    property: &str,
+) -> AdminResult<Option<Value>> {
     let Value::Object(mut record) = serde_json::to_value(policies).map_err(AdminError::internal)? else {
         return Ok(None);
     };

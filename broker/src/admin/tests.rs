@@ -1,5 +1,7 @@
 //! The router over a bound listener, with records in memory and no topic that can be loaded.
 
+mod applied;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -42,7 +44,10 @@ impl Answer {
 
 impl Admin {
     async fn service() -> Arc<BrokerService> {
-        let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+        Self::service_over(Arc::new(MemoryStore::new())).await
+    }
+
+    async fn service_over(metadata: SharedMetadata) -> Arc<BrokerService> {
         let config = BrokerConfig::default();
         let cluster = config.cluster.clone();
         bootstrap(&metadata, &cluster, &ClusterData::default(), 4).await.expect("first records");
@@ -55,9 +60,13 @@ impl Admin {
     }
 
     async fn start() -> Self {
+        Self::over(Arc::new(MemoryStore::new())).await
+    }
+
+    async fn over(metadata: SharedMetadata) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        tokio::spawn(axum::serve(listener, super::router(Self::service().await)).into_future());
+        tokio::spawn(axum::serve(listener, super::router(Self::service_over(metadata).await)).into_future());
         Self { address }
     }
 

@@ -11,7 +11,7 @@ use super::routes::Need::Login;
 use super::routes::get;
 
 /// First parts of paths, with what they are about.
-const PATHS: [(&str, &str); 14] = [
+const PATHS: [(&str, &str); 13] = [
     ("/admin/v2/functions", "Pulsar Functions are"),
     ("/admin/v2/sinks", "Pulsar IO is"),
     ("/admin/v2/sources", "Pulsar IO is"),
@@ -24,7 +24,6 @@ const PATHS: [(&str, &str); 14] = [
     ("/admin/v3/source", "Pulsar IO is"),
     ("/admin/v3/sources", "Pulsar IO is"),
     ("/admin/v3/transactions", "the transaction coordinator is"),
-    ("/admin/v4/topics", "topics that scale themselves are"),
     ("/proxy-stats", "the Pulsar proxy is"),
 ];
 

@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::error::StoreError;
 use super::policies::{BY_CLUSTER, Policies};
 use super::store::NamespaceStore;
+use crate::dispatch::Limits;
 
 /// Limits the lookups that a broker answers at a time.
 pub const LOOKUPS: &str = "maxConcurrentLookupRequest";
@@ -22,6 +23,7 @@ enum Kind {
     Number,
     /// Of partitions.
     Count,
+    /// The first value is the default.
     OneOf(&'static [&'static str]),
 }
 
@@ -69,6 +71,25 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("ttlDurationDefaultInSeconds", Kind::Number, "message_ttl_in_seconds"),
 ];
 
+/// Returns the value that holds while a setting is unset.
+fn default_text(name: &str, kind: Kind) -> String {
+    let limits = Limits::default();
+    match (name, kind) {
+        (LOOKUPS, _) => "50000".into(),
+        ("allowAutoSubscriptionCreation" | "allowAutoTopicCreation", _) => "true".into(),
+        ("brokerDeleteInactiveTopicsEnabled" | "isAllowAutoUpdateSchemaEnabled", _) => "true".into(),
+        ("backlogQuotaDefaultLimitBytes" | "backlogQuotaDefaultLimitSecond", _) => "-1".into(),
+        ("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds", _) => "60".into(),
+        ("maxUnackedMessagesPerConsumer", _) => limits.unacked_per_consumer.to_string(),
+        ("maxUnackedMessagesPerSubscription", _) => limits.unacked_per_subscription.to_string(),
+        ("subscribeRatePeriodPerConsumerInSecond", _) => "30".into(),
+        (_, Kind::Flag) => "false".into(),
+        (_, Kind::Number) => "0".into(),
+        (_, Kind::Count) => "1".into(),
+        (_, Kind::OneOf(values)) => values[0].into(),
+    }
+}
+
 impl Kind {
     /// As JSON, if it may be that.
     fn parse(self, text: &str) -> Option<Value> {
@@ -109,8 +130,22 @@ impl BrokerSettings {
         self.texts.get(name)?.parse().ok().filter(|number| *number > 0)
     }
 
+    /// Returns every known setting with the value in force. The result is for display only: an inactivity rule that is set
+    /// deletes more topics than the default rule does.
+    pub(crate) fn with_defaults(&self) -> BrokerSettings {
+        let in_force = |&(name, kind, _): &(&str, Kind, &str)| {
+            let set = self.texts.get(name).filter(|text| kind.parse(text).is_some());
+            (name.to_owned(), set.cloned().unwrap_or_else(|| default_text(name, kind)))
+        };
+        BrokerSettings { texts: SETTINGS.iter().map(in_force).collect() }
+    }
+
+    pub(crate) fn into_texts(self) -> BTreeMap<String, String> {
+        self.texts
+    }
+
     /// Sets the policies that are unset. `cluster`: whose value it is, where a record holds one for each.
-    pub(super) fn complete(&self, policies: &mut Policies, cluster: &str) {
+    pub(crate) fn complete(&self, policies: &mut Policies, cluster: &str) {
         let mut defaults = Map::new();
         for (name, kind, path) in SETTINGS.iter().filter(|(_, _, path)| !path.is_empty()) {
             let Some(value) = self.texts.get(*name).and_then(|text| kind.parse(text)) else { continue };
