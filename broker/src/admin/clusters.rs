@@ -58,9 +58,7 @@ async fn set_peers(service: Service, InPath(name): InPath<String>, body: Body) -
         return Err(AdminError::precondition(format!("cluster {name} is no peer of itself")));
     }
     service.store.check_clusters(&names).await?;
-    let Json(mut cluster) = read(service.clone(), InPath(name.clone())).await?;
-    cluster.others.insert(PEERS.into(), names.into());
-    service.store.update_cluster(&name, cluster).await?;
+    service.store.set_cluster_property(&name, PEERS, names.into()).await?;
     Ok(NoContent)
 }
 

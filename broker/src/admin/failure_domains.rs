@@ -59,19 +59,14 @@ async fn read(service: Service, InPath(path): InPath<DomainPath>) -> AdminResult
 /// A broker is in one domain at most.
 async fn write(service: Service, InPath(path): InPath<DomainPath>, body: Body) -> AdminResult<NoContent> {
     let wanted: FailureDomain = body.json()?;
-    for (name, domain) in all(&service, &path.cluster).await? {
-        if let Some(broker) = domain.brokers.intersection(&wanted.brokers).next()
-            && name != path.domain
-        {
-            return Err(AdminError::conflict(format!("broker {broker} is in failure domain {name} already")));
-        }
+    service.store.check_clusters(std::slice::from_ref(&path.cluster)).await?;
+    match service.store.set_failure_domain(&path.cluster, &path.domain, &wanted).await? {
+        Ok(()) => Ok(NoContent),
+        Err(taken) => Err(AdminError::conflict(format!(
+            "broker {} is in failure domain {} already",
+            taken.broker, taken.domain
+        ))),
     }
-    let change = |domain: &mut FailureDomain| {
-        *domain = wanted.clone();
-        Ok(())
-    };
-    service.store.change_setting(&path.key(), &path.called(), change).await?;
-    Ok(NoContent)
 }
 
 async fn remove(service: Service, InPath(path): InPath<DomainPath>) -> AdminResult<NoContent> {

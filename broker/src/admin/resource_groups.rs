@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::response::{NoContent, Response};
 use magnetar_common::layout;
-use magnetar_common::topic_name::{NamespaceName, check_part};
+use magnetar_common::topic_name::check_part;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -79,19 +79,8 @@ async fn write(service: Service, InPath(name): InPath<String>, body: Body) -> Ad
 }
 
 async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {
-    for namespace in service.store.all_namespaces().await? {
-        if group_of(&service, &namespace).await?.as_deref() == Some(&name) {
-            let reason = format!("namespace {namespace} is in {}; take it out first", called(&name));
-            return Err(AdminError::precondition(reason));
-        }
-    }
-    service.store.delete_setting(&layout::resource_group(&name), &called(&name)).await?;
+    service.store.delete_resource_group(&name).await?;
     Ok(NoContent)
-}
-
-async fn group_of(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Option<String>> {
-    let policies = service.store.namespace(namespace).await?.unwrap_or_default();
-    Ok(policies.others.get(RESOURCE_GROUP).and_then(Value::as_str).map(str::to_owned))
 }
 
 async fn of_namespace(service: Service, Namespace(name): Namespace) -> AdminResult<Response> {
@@ -103,9 +92,8 @@ async fn join(
     Namespace(name): Namespace,
     Last(group): Last<String>,
 ) -> AdminResult<NoContent> {
-    find(&service, &group).await?;
-    change(&service, &name, |record| drop(record.insert(RESOURCE_GROUP.to_owned(), group.clone().into())))
-        .await
+    service.store.join_resource_group(&name, &group).await?;
+    Ok(NoContent)
 }
 
 async fn leave(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {

@@ -14,6 +14,7 @@ use super::routes::get;
 use super::{Routes, Service, targets};
 use crate::balance::ResourceQuota;
 use crate::broker::BrokerService;
+use crate::namespace::StoreError;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -86,8 +87,8 @@ async fn remove(
     Last(bundle): Last<String>,
 ) -> AdminResult<NoContent> {
     let key = key(&service, &name, &bundle).await?;
-    if stored(&service, &key).await?.is_some() {
-        service.store.delete_setting(&key, "the expected load of a bundle").await?;
+    match service.store.delete_setting(&key, "the expected load of a bundle").await {
+        Ok(()) | Err(StoreError::NotFound(_)) => Ok(NoContent),
+        Err(error) => Err(error.into()),
     }
-    Ok(NoContent)
 }

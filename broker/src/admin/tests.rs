@@ -1,6 +1,7 @@
 //! The router over a bound listener, with records in memory and no topic that can be loaded.
 
 mod applied;
+mod concurrent;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,6 +6,7 @@
 mod bookie_affinity;
 mod bootstrap;
 mod broker_settings;
+mod cluster_records;
 mod common_policies;
 mod error;
 mod heartbeat;
