@@ -162,7 +162,7 @@ impl Level {
     }
 }
 
-/// For a topic `applied=true` asks for what holds, whether the topic, its namespace or the brokers have set it.
+/// With `applied=true`, returns the value in force for a topic: its own, its namespace's, or the brokers' default.
 async fn read(
     service: Service,
     level: Level,
