@@ -35,7 +35,8 @@ fn check(schema: &api::Schema) -> Result<(), String> {
         }
         // Nobody reads a definition from the data of these types.
         Type::None | Type::AutoConsume | Type::External => Ok(()),
-        _ if data.is_empty() => Ok(()),
+        // Python's client writes "no definition" as JSON.
+        _ if matches!(data, b"" | b"null") => Ok(()),
         primitive => Err(format!("type {primitive:?} takes no definition")),
     }
 }
@@ -133,6 +134,7 @@ mod tests {
     fn other_types_are_checked_in_their_own_form() {
         let json_schema = r#"{"type":"object","properties":{"a":{"type":"integer"}}}"#;
         assert!(is_valid(Type::Json, json_schema) && !is_valid(Type::Avro, json_schema));
+        assert!(is_valid(Type::String, "null"));
         assert!(is_valid(Type::String, "") && !is_valid(Type::String, "x") && is_valid(Type::External, "x"));
         // The descriptors hold one file with the empty message M.
         let native =
