@@ -21,14 +21,16 @@ const MAGIC_AT: usize = 16;
 const CHECKSUM_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
+const COUNT_AT: usize = 57;
 
 const MAGIC: u8 = 2;
 const CODEC: i16 = 0b111;
 const APPEND_TIME: i16 = 1 << 3;
 const TRANSACTIONAL_OR_CONTROL: i16 = 0b11 << 4;
 
-/// A compressed batch is not looked into, and its count costs readers memory.
+/// The count of a batch costs its readers memory.
 const RECORDS_MAX: i32 = 1 << 20;
+const COUNT_RULE: &str = "it must have 1 to 1048576 records, and an offset for each";
 
 /// How the records are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,11 +63,11 @@ pub struct Header {
     pub is_append_time: bool,
     /// Times of records count from here; in ms since 1970.
     pub base_timestamp: i64,
-    /// The latest of them.
+    /// The latest of them, as the producer claims. Some leave it at -1.
     pub max_timestamp: i64,
     /// `None`: the producer is not idempotent.
     pub sequence: Option<Sequence>,
-    /// Records, and offsets that the batch takes. At least 1.
+    /// The offsets that the batch takes, at least 1. Each has a record unless the batch was compacted.
     pub count: u32,
 }
 
@@ -83,6 +85,15 @@ pub enum BatchError {
 impl Header {
     /// Reads the header of exactly one batch as a producer makes it. Verifies neither checksum nor records.
     pub fn read(batch: &[u8]) -> Result<Header, BatchError> {
+        let header = Header::read_stored(batch)?;
+        if record_count(batch) != header.count {
+            return Err(BatchError::Invalid(COUNT_RULE));
+        }
+        Ok(header)
+    }
+
+    /// Like [`Self::read`], but also accepts a batch from which compaction has removed records.
+    pub fn read_stored(batch: &[u8]) -> Result<Header, BatchError> {
         let invalid = |what| Err(BatchError::Invalid(what));
         if batch.len() < HEADER_BYTES || batch[MAGIC_AT] != MAGIC {
             return invalid("it is too short, or of a format older than Kafka 0.11");
@@ -102,8 +113,8 @@ impl Header {
         if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
             return invalid("transactions are not part of Magnetar");
         }
-        if !(1..=RECORDS_MAX).contains(&count) || last_offset_delta != count - 1 {
-            return invalid("it must have 1 to 1048576 records, and an offset for each");
+        if !(0..RECORDS_MAX).contains(&last_offset_delta) || !(1..=last_offset_delta + 1).contains(&count) {
+            return invalid(COUNT_RULE);
         }
         let sequence = Some(sequence).filter(|sequence| sequence.producer_id >= 0);
         if sequence.is_some_and(|sequence| sequence.epoch < 0 || sequence.first < 0) {
@@ -116,21 +127,32 @@ impl Header {
             base_timestamp,
             max_timestamp,
             sequence,
-            count: count.unsigned_abs(),
+            count: last_offset_delta.unsigned_abs() + 1,
         })
     }
 }
 
 /// Checks a producer's batch, as far as that is possible without decompressing it.
 pub fn verify(batch: &[u8]) -> Result<Header, BatchError> {
-    let header = Header::read(batch)?;
-    if (&batch[CHECKSUM_AT..]).get_u32() != crc32c(&batch[ATTRIBUTES_AT..]) {
-        return Err(BatchError::Checksum);
-    }
+    let header = verify_checksum(batch)?;
     if header.codec == Codec::None {
         record::verify(&header, &batch[HEADER_BYTES..], false)?;
     }
     Ok(header)
+}
+
+/// Checks the header and the checksum of a producer's batch, and not its records.
+pub fn verify_checksum(batch: &[u8]) -> Result<Header, BatchError> {
+    let header = Header::read(batch)?;
+    if (&batch[CHECKSUM_AT..]).get_u32() != crc32c(&batch[ATTRIBUTES_AT..]) {
+        return Err(BatchError::Checksum);
+    }
+    Ok(header)
+}
+
+/// Returns the number of records in a batch whose header has been read.
+pub fn record_count(batch: &[u8]) -> u32 {
+    (&batch[COUNT_AT..]).get_u32()
 }
 
 /// An uncompressed batch that takes the offsets up to `last_offset_delta`, also those without a record. The same records give the
@@ -160,6 +182,34 @@ pub fn with_append_time(batch: &[u8], unix_ms: i64) -> Bytes {
     out[ATTRIBUTES_AT + 1] |= APPEND_TIME as u8;
     (&mut out[MAX_TIMESTAMP_AT..]).put_i64(unix_ms);
     sealed(out)
+}
+
+/// Copies a verified batch, with this time as the latest of its records.
+pub fn with_max_timestamp(batch: &[u8], unix_ms: i64) -> Bytes {
+    let mut out = BytesMut::from(batch);
+    (&mut out[MAX_TIMESTAMP_AT..]).put_i64(unix_ms);
+    sealed(out)
+}
+
+/// Copies a batch with only the records at the offset deltas in `kept`, which is sorted and not empty. Those records keep their
+/// bytes, and the batch keeps its offsets. `plain` holds the decompressed records; `pack` compresses the remaining ones.
+///
+/// Returns `None` if the batch is malformed or `pack` fails.
+pub fn retain(
+    batch: &[u8],
+    plain: &[u8],
+    kept: &[u32],
+    pack: impl FnOnce(Bytes) -> Option<(Codec, Bytes)>,
+) -> Option<Bytes> {
+    let header = Header::read_stored(batch).ok()?;
+    let (records, max_timestamp) = record::retain(&header, plain, kept)?;
+    let (codec, packed) = pack(records)?;
+    let mut out = BytesMut::from(&batch[..COUNT_AT]);
+    out[ATTRIBUTES_AT + 1] = out[ATTRIBUTES_AT + 1] & !(CODEC as u8) | codec as u8;
+    (&mut out[MAX_TIMESTAMP_AT..]).put_i64(max_timestamp);
+    out.put_u32(kept.len() as u32);
+    out.put_slice(&packed);
+    Some(sealed(out))
 }
 
 /// Appends what stands before the magic, with this offset and without a leader epoch, and gives the rest of the batch.

@@ -32,18 +32,28 @@ pub struct Record {
 
 /// The records in order. After an error nothing more comes.
 pub fn read(header: &Header, plain: Bytes) -> impl Iterator<Item = Result<Record, BatchError>> + use<> {
-    let (header, mut at) = (*header, Some(0));
-    (0..header.count).map_while(move |offset_delta| {
+    read_stored(header, header.count, plain)
+}
+
+/// Like [`read`], for a batch that has only `count` records left after compaction.
+pub fn read_stored(
+    header: &Header,
+    count: u32,
+    plain: Bytes,
+) -> impl Iterator<Item = Result<Record, BatchError>> + use<> {
+    let (header, mut at, mut next_delta) = (*header, Some(0), 0);
+    (0..count).rev().map_while(move |following| {
         let (mut rest, mut headers) = (&plain[at.take()?..], Vec::new());
         let own = |part: &[u8]| plain.slice_ref(part);
-        let fields = take(&mut rest, offset_delta, |name, value| headers.push((own(name), value.map(own))));
-        at = fields.is_some().then_some(plain.len() - rest.len());
+        let deltas = next_delta..header.count.saturating_sub(following);
+        let fields = take(&mut rest, &header, |name, value| headers.push((own(name), value.map(own))))
+            .filter(|fields| deltas.contains(&fields.offset_delta));
+        if let Some(fields) = &fields {
+            (at, next_delta) = (Some(plain.len() - rest.len()), fields.offset_delta + 1);
+        }
         Some(fields.ok_or(MALFORMED).map(|fields| Record {
-            offset_delta,
-            timestamp: match header.is_append_time {
-                true => header.max_timestamp,
-                false => header.base_timestamp.wrapping_add(fields.timestamp_delta),
-            },
+            offset_delta: fields.offset_delta,
+            timestamp: fields.timestamp,
             key: fields.key.map(own),
             value: fields.value.map(own),
             headers,
@@ -52,34 +62,66 @@ pub fn read(header: &Header, plain: Bytes) -> impl Iterator<Item = Result<Record
 }
 
 /// Whether these are exactly the records that the header announces; with `needs_keys`, each with a key.
-pub fn verify(header: &Header, mut plain: &[u8], needs_keys: bool) -> Result<(), BatchError> {
+pub fn verify(header: &Header, plain: &[u8], needs_keys: bool) -> Result<(), BatchError> {
+    verified_max_timestamp(header, plain, needs_keys).map(drop)
+}
+
+/// Like [`verify`], and returns the latest timestamp that any of the records has.
+pub fn verified_max_timestamp(
+    header: &Header,
+    mut plain: &[u8],
+    needs_keys: bool,
+) -> Result<i64, BatchError> {
+    let mut max_timestamp = i64::MIN;
     for offset_delta in 0..header.count {
-        if take(&mut plain, offset_delta, |_, _| ()).ok_or(MALFORMED)?.key.is_none() && needs_keys {
+        let fields = take(&mut plain, header, |_, _| ()).filter(|fields| fields.offset_delta == offset_delta);
+        let fields = fields.ok_or(MALFORMED)?;
+        if needs_keys && fields.key.is_none() {
             return Err(BatchError::Invalid("a compacted topic takes no record without a key"));
         }
+        max_timestamp = max_timestamp.max(fields.timestamp);
     }
-    if plain.is_empty() { Ok(()) } else { Err(MALFORMED) }
+    if plain.is_empty() { Ok(max_timestamp) } else { Err(MALFORMED) }
+}
+
+/// Returns the bytes of the records at these sorted offset deltas and their latest timestamp, or `None` if one is missing.
+pub(super) fn retain(header: &Header, mut plain: &[u8], kept: &[u32]) -> Option<(Bytes, i64)> {
+    let (mut out, mut max_timestamp) = (BytesMut::new(), i64::MIN);
+    for offset_delta in kept {
+        loop {
+            let before = plain;
+            let fields = take(&mut plain, header, |_, _| ())?;
+            if fields.offset_delta == *offset_delta {
+                out.put_slice(&before[..before.len() - plain.len()]);
+                max_timestamp = max_timestamp.max(fields.timestamp);
+                break;
+            }
+        }
+    }
+    Some((out.freeze(), max_timestamp))
 }
 
 struct Fields<'a> {
-    timestamp_delta: i64,
+    offset_delta: u32,
+    timestamp: i64,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
 }
 
 fn take<'a>(
     rest: &mut &'a [u8],
-    offset_delta: u32,
+    header: &Header,
     mut on_header: impl FnMut(&'a [u8], Option<&'a [u8]>),
 ) -> Option<Fields<'a>> {
     let record = &mut take_bytes(rest)??.get(1..)?;
-    let timestamp_delta = take_number(record)?;
-    take_number(record).filter(|delta| *delta == i64::from(offset_delta))?;
+    let created = header.base_timestamp.wrapping_add(take_number(record)?);
+    let timestamp = if header.is_append_time { header.max_timestamp } else { created };
+    let offset_delta = u32::try_from(take_number(record)?).ok()?;
     let (key, value) = (take_bytes(record)?, take_bytes(record)?);
     for _ in 0..take_number(record).filter(|count| (0..=HEADERS_MAX).contains(count))? {
         on_header(take_bytes(record)??, take_bytes(record)?);
     }
-    record.is_empty().then_some(Fields { timestamp_delta, key, value })
+    record.is_empty().then_some(Fields { offset_delta, timestamp, key, value })
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<i64> {
