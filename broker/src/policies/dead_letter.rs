@@ -6,6 +6,8 @@ use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::cleanup::Cleanup;
+
 /// Property of the records: the policy of all subscriptions.
 pub const DEAD_LETTER_POLICY: &str = "magnetar_dead_letter_policy";
 
@@ -50,6 +52,9 @@ impl From<TopicText> for String {
 pub struct DeadLetterPolicies {
     of_all: Option<DeadLetterPolicy>,
     of_subscriptions: BTreeMap<String, DeadLetterPolicy>,
+    /// This has nothing to do with dead letters. `TopicPolicies` is released with public fields only and cannot gain one, so
+    /// `TopicPolicies::cleanup` keeps its value here.
+    pub(super) cleanup: Cleanup,
 }
 
 impl DeadLetterPolicies {
@@ -65,6 +70,7 @@ impl DeadLetterPolicies {
                 .flatten()
                 .filter_map(|(name, value)| Some((name.clone(), parse(value)?)))
                 .collect(),
+            cleanup: Cleanup::new(topic),
         }
     }
 

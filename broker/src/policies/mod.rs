@@ -5,6 +5,7 @@
 
 mod auto_scale;
 mod ceilings;
+pub(crate) mod cleanup;
 mod dead_letter;
 mod entry_filters;
 mod grants;
@@ -21,6 +22,7 @@ pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolici
 pub use grants::{Action, GRANTS, Grants};
 pub use kind::Kind;
 pub use rate::Rate;
+pub(crate) use read::pulsar_retention;
 pub use source::{Fixed, PolicyError, PolicySource};
 pub use table::{POLICIES, Policy, TopicPolicies};
 pub use values::{AgeQuota, Inactive, Keeps, QuotaAction, RESOURCE_GROUP, ResourceGroup, StorageQuota};

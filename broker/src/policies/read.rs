@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use super::auto_scale::AutoScale;
+use super::cleanup::exact_retention;
 use super::dead_letter::DeadLetterPolicies;
 use super::entry_filters::by_properties;
 use super::rate::Rate;
@@ -110,9 +111,13 @@ pub(super) fn creates_subscriptions(records: &Records<'_>, property: &str) -> Op
     records.find(property)?.get("allowAutoSubscriptionCreation")?.as_bool()
 }
 
-/// Negative: for ever, however much.
 pub(super) fn retention(records: &Records<'_>, property: &str) -> Retention {
-    let Some(policy) = records.find(property) else { return Retention::NONE };
+    let rounded = records.find(property).map_or(Retention::NONE, pulsar_retention);
+    exact_retention(records.topic, rounded)
+}
+
+/// Reads Pulsar's retention policy. A negative limit is no limit.
+pub(crate) fn pulsar_retention(policy: &Value) -> Retention {
     let number = |name: &str| policy.get(name).and_then(whole).unwrap_or(0);
     Retention {
         time: u64::try_from(number("retentionTimeInMinutes"))

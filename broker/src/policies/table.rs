@@ -8,6 +8,7 @@ use magnetar_ledger::placement::Isolation;
 use serde_json::{Map, Value};
 
 use super::auto_scale::{AUTO_SCALE, AutoScale};
+use super::cleanup::Cleanup;
 use super::dead_letter::{DEAD_LETTER_POLICY, DeadLetterPolicies};
 use super::entry_filters::ENTRY_FILTERS;
 use super::kind::Kind;
@@ -175,6 +176,24 @@ impl TopicPolicies {
         let evicted =
             self.age_quota.filter(|quota| quota.action == QuotaAction::Evict).map(|quota| quota.age);
         self.message_ttl.into_iter().chain(evicted).min()
+    }
+
+    /// The rules that Kafka's `cleanup.policy` adds.
+    pub(crate) fn cleanup(&self) -> Cleanup {
+        self.dead_letters.cleanup
+    }
+
+    /// Whether the topic compacts itself.
+    pub(crate) fn compacts(&self) -> bool {
+        self.compaction_threshold.is_some() || self.cleanup().compaction.is_some()
+    }
+
+    /// The retention, if it sets a limit at which single entries expire. Without a retention, consumed entries go with their
+    /// ledger.
+    pub(crate) fn retention_limits(&self) -> Option<Retention> {
+        let Retention { time, size_bytes } = self.retention;
+        let keeps_nothing = time == Some(Duration::ZERO) || size_bytes == Some(0);
+        (!keeps_nothing && (time.is_some() || size_bytes.is_some())).then_some(self.retention)
     }
 
     /// The shortest time after which an entry of the backlog may ask for something to be done.

@@ -13,13 +13,14 @@ use magnetar_proto::kafka::messages::{
     incremental_alter_configs_response,
 };
 use magnetar_proto::kafka::{Code, text};
+use serde_json::{Map, Value};
 
 use super::context::{Context, RECENT, Use};
 use super::refusal::{Refusal, told};
-use super::settings::{self, Configs, ForProducers, KNOWN, Kind};
+use super::settings::{self, Configs, ForProducers, InForce, KNOWN, Kind};
 use crate::managed_ledger::Retention;
 use crate::namespace::StoreError;
-use crate::policies::TopicPolicies;
+use crate::policies::cleanup::Setting;
 
 /// Kinds of resources.
 const TOPIC: i8 = 2;
@@ -41,14 +42,15 @@ type Change = (i8, String, Option<String>);
 
 /// Every setting of a topic.
 pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
-    let row = |(name, default, kind): (&str, &str, Kind)| DescribeConfigsResourceResult {
+    let row = |(Setting { name, default }, kind): (Setting, Kind)| DescribeConfigsResourceResult {
         name: text(name),
         value: Some(text(configs.get(name).map_or(default, String::as_str))),
         config_source: if configs.contains_key(name) { OF_TOPIC } else { DEFAULT },
         config_type: match kind {
             Kind::Flag => 1,
             Kind::OneOf(_) => 2,
-            Kind::Number(_) => 5,
+            Kind::Int(..) | Kind::GzipLevel => 3,
+            Kind::Long(_) => 5,
             Kind::Ratio => 6,
             Kind::List(_) => 7,
         },
@@ -63,11 +65,14 @@ impl Context {
         Ok(ForProducers::new(&settings::stored(&*policies.own(topic).await?), &policies.of(topic).await?))
     }
 
-    /// As they are stored now: another broker may have changed them this moment.
-    async fn configs_of(&self, topic: &TopicName) -> Result<(Configs, Retention), StoreError> {
+    /// Returns the topic's own policies and its namespace's retention. The former are not cached: another broker may have just
+    /// changed them.
+    pub(super) async fn policies_of(
+        &self,
+        topic: &TopicName,
+    ) -> Result<(Map<String, Value>, Retention), StoreError> {
         let own = self.service.store.topic_policies(topic).await?.unwrap_or_default();
-        let policies: TopicPolicies = self.service.policies.with_own(topic, &own).await?;
-        Ok((settings::in_force(&own, &policies), policies.retention))
+        Ok((own, self.service.policies.with_own(topic, &Map::new()).await?.retention))
     }
 
     pub(super) async fn describe_configs(
@@ -123,7 +128,18 @@ impl Context {
         };
         let (front, config) = (&self.front, &self.service.config);
         match kind {
-            TOPIC => Ok(rows(&self.configs_of(&self.described(name, Use::See, RECENT).await?.name).await?.0)),
+            TOPIC => {
+                let (own, inherited) =
+                    self.policies_of(&self.described(name, Use::See, RECENT).await?.name).await?;
+                let InForce { own, inherited } = settings::in_force(&own, inherited);
+                let mut rows = rows(&own);
+                for row in &mut rows {
+                    if let Some(value) = inherited.get(row.name.as_str()) {
+                        (row.value, row.config_source) = (Some(text(value.as_str())), OF_BROKER);
+                    }
+                }
+                Ok(rows)
+            }
             BROKER if name.is_empty() => Ok(Vec::new()),
             BROKER => Ok([
                 ("broker.id", front.node.id.to_string()),
@@ -154,7 +170,7 @@ impl Context {
                 .into_iter()
                 .filter_map(|config| Some((SET, config.name.to_string(), Some(config.value?.to_string()))));
             let changes =
-                KNOWN.iter().map(|(name, ..)| (DELETE, (*name).to_owned(), None)).chain(set).collect();
+                KNOWN.iter().map(|(setting, _)| (DELETE, setting.name.to_owned(), None)).chain(set).collect();
             let (error_code, error_message) = told(
                 &self.alter(resource_type, resource_name.as_str(), changes, request.validate_only).await,
             );
@@ -212,34 +228,25 @@ impl Context {
                 ));
             }
             let topic = self.described(name, Use::Administer, Duration::ZERO).await?.name;
-            let (before, retention) = self.configs_of(&topic).await?;
-            // A topic that retains nothing shows two limits of 0. Setting one of them means that one alone.
-            let before =
-                if retention == Retention::NONE { settings::without_retention(before) } else { before };
-            let mut configs = before.clone();
-            changes.into_iter().try_for_each(|change| apply(&mut configs, change))?;
-            if settings::is_compacted(&before) && !settings::is_compacted(&configs) {
-                return Err(Refusal::new(
-                    Code::InvalidConfig,
-                    "a compacted topic stays compacted; create another one",
-                ));
+            let (mut own, inherited) = self.policies_of(&topic).await?;
+            let change = |own: &mut Map<String, Value>| {
+                settings::change(own, inherited, |configs| {
+                    changes.iter().try_for_each(|change| apply(configs, change.clone()))
+                })
+            };
+            let mut outcome = change(&mut own);
+            if outcome.is_ok() && !is_trial {
+                // Each attempt starts from the record that it replaces, so that concurrent changes all hold.
+                self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
             }
-            if is_trial {
-                return Ok(());
-            }
-            let retains = settings::retain_differently(&before, &configs);
-            Ok(self
-                .service
-                .store
-                .update_topic_policies(&topic, |own| settings::store(own, &configs, retains))
-                .await?)
+            outcome
         };
         self.audited("AlterConfigs", name, alter).await
     }
 }
 
 fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), Refusal> {
-    let (default, kind) = settings::known(&name)?;
+    let (Setting { default, .. }, kind) = settings::known(&name)?;
     let had = configs.remove(&name).unwrap_or_else(|| default.into());
     let value = match (operation, value, kind) {
         (DELETE, ..) => return Ok(()),

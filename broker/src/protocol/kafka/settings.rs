@@ -1,195 +1,256 @@
-//! A topic's configuration as Kafka spells it, and the policies that it comes to. No IO.
+//! A topic's configuration as Kafka spells it, and the policies that are derived from it. No IO.
 //!
-//! What a client sets is kept as it is, in the topic's own policies. Where the policies in force say something else, they are told.
-
-use std::collections::BTreeMap;
+//! A setting is kept as the client set it, in the topic's own policies. If a Pulsar retention overrides it, that one is reported.
 
 use magnetar_proto::kafka::Code;
 use serde_json::{Map, Value, json};
 
 use super::refusal::Refusal;
 use crate::broker::kafka::OWN_PROPERTY;
-use crate::policies::TopicPolicies;
+use crate::managed_ledger::Retention;
+use crate::policies::cleanup::{
+    CLEANUP, DIRTY_RATIO, LAG_MS_MAX, LAG_MS_MIN, MB, MINUTE_MS, NEVER, RETENTION_BYTES, RETENTION_MS,
+    SEGMENT_MS, Setting, TOMBSTONES_MS, WAS_COMPACTED, deletes, in_units, is_compacted, rounded_up,
+};
+pub(super) use crate::policies::cleanup::{Configs, items, stored};
+use crate::policies::{TopicPolicies, pulsar_retention};
 use crate::topic::BATCH_BYTES_MAX;
 
-pub(super) type Configs = BTreeMap<String, String>;
+const SEGMENT_BYTES: Setting = setting("segment.bytes", "1073741824");
+const BATCH_BYTES: Setting = setting("max.message.bytes", "1048588");
+const TIME_TYPE: Setting = setting("message.timestamp.type", "CreateTime");
+const REMOTE_STORAGE: Setting = setting("remote.storage.enable", "false");
 
-const CLEANUP: &str = "cleanup.policy";
-const RETENTION_MS: &str = "retention.ms";
-const RETENTION_BYTES: &str = "retention.bytes";
-const TOMBSTONES_MS: &str = "delete.retention.ms";
-const LAG_MS: &str = "min.compaction.lag.ms";
-const SEGMENT_BYTES: &str = "segment.bytes";
-const BATCH_BYTES: &str = "max.message.bytes";
-const TIME_TYPE: &str = "message.timestamp.type";
+/// Properties of a topic's own policies.
+const RETENTION: &str = "retention_policies";
+const THRESHOLD: &str = "compaction_threshold";
 
-const MINUTE_MS: u64 = 60_000;
-const MB: u64 = 1 << 20;
+/// The limits of a retention with the unit that Pulsar has for each, in the order of [`in_units`].
+const LIMITS: [(Setting, u64); 2] = [(RETENTION_MS, MINUTE_MS), (RETENTION_BYTES, MB)];
 
 /// Published since the last compaction when the next one begins, unless segments are to be smaller.
 const COMPACTED_AFTER_BYTES: i64 = 64 << 20;
 
-/// What a value may be.
+/// The values that a setting accepts.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Flag,
-    /// From this number on.
-    Number(i64),
+    /// A 64-bit number from this one on.
+    Long(i64),
+    /// A 32-bit number within these bounds.
+    Int(i32, i32),
+    /// 1 to 9, or -1 for the compressor's default.
+    GzipLevel,
     Ratio,
     OneOf(&'static [&'static str]),
-    /// Of these, or of anything.
+    /// A list of these words, or of any if there are none.
     List(&'static [&'static str]),
 }
 
-const NEVER: &str = "9223372036854775807";
+const fn setting(name: &'static str, default: &'static str) -> Setting {
+    Setting { name, default }
+}
 
-/// Every setting of a topic, with Kafka's default. Those without a constant above have no effect here.
-pub(super) const KNOWN: [(&str, &str, Kind); 27] = [
-    (CLEANUP, "delete", Kind::List(&["delete", "compact"])),
+/// Every topic setting of Kafka 4.4, and two that Kafka 3 had. Those without a named constant have no effect here.
+pub(super) const KNOWN: [(Setting, Kind); 39] = [
+    (CLEANUP, Kind::List(&["delete", "compact"])),
+    (setting("compression.gzip.level", "-1"), Kind::GzipLevel),
+    (setting("compression.lz4.level", "9"), Kind::Int(1, 17)),
     (
-        "compression.type",
-        "producer",
+        setting("compression.type", "producer"),
         Kind::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
     ),
-    (TOMBSTONES_MS, "86400000", Kind::Number(0)),
-    ("file.delete.delay.ms", "60000", Kind::Number(0)),
-    ("flush.messages", "1", Kind::Number(1)),
-    ("flush.ms", "0", Kind::Number(0)),
-    ("follower.replication.throttled.replicas", "", Kind::List(&[])),
-    ("index.interval.bytes", "4096", Kind::Number(0)),
-    ("leader.replication.throttled.replicas", "", Kind::List(&[])),
-    ("max.compaction.lag.ms", NEVER, Kind::Number(1)),
-    (BATCH_BYTES, "1048588", Kind::Number(0)),
-    ("message.downconversion.enable", "false", Kind::Flag),
-    ("message.timestamp.after.max.ms", NEVER, Kind::Number(0)),
-    ("message.timestamp.before.max.ms", NEVER, Kind::Number(0)),
-    ("message.timestamp.difference.max.ms", NEVER, Kind::Number(0)),
-    (TIME_TYPE, "CreateTime", Kind::OneOf(&["CreateTime", "LogAppendTime"])),
-    ("min.cleanable.dirty.ratio", "0.5", Kind::Ratio),
-    (LAG_MS, "0", Kind::Number(0)),
-    ("min.insync.replicas", "1", Kind::Number(1)),
-    ("preallocate", "false", Kind::Flag),
-    (RETENTION_BYTES, "-1", Kind::Number(-1)),
-    (RETENTION_MS, "604800000", Kind::Number(-1)),
-    (SEGMENT_BYTES, "1073741824", Kind::Number(1)),
-    ("segment.index.bytes", "10485760", Kind::Number(0)),
-    ("segment.jitter.ms", "0", Kind::Number(0)),
-    ("segment.ms", "604800000", Kind::Number(1)),
-    ("unclean.leader.election.enable", "false", Kind::Flag),
+    (setting("compression.zstd.level", "3"), Kind::Int(-131_072, 22)),
+    (TOMBSTONES_MS, Kind::Long(0)),
+    (setting("errors.deadletterqueue.group.enable", "false"), Kind::Flag),
+    (setting("file.delete.delay.ms", "60000"), Kind::Long(0)),
+    (setting("flush.messages", "1"), Kind::Long(1)),
+    (setting("flush.ms", "0"), Kind::Long(0)),
+    (setting("follower.replication.throttled.replicas", ""), Kind::List(&[])),
+    (setting("index.interval.bytes", "4096"), Kind::Long(0)),
+    (setting("leader.replication.throttled.replicas", ""), Kind::List(&[])),
+    (setting("local.retention.bytes", "-2"), Kind::Long(-2)),
+    (setting("local.retention.ms", "-2"), Kind::Long(-2)),
+    (LAG_MS_MAX, Kind::Long(1)),
+    (setting("max.decompressed.message.bytes", "2147483639"), Kind::Int(1, 2_147_483_639)),
+    (BATCH_BYTES, Kind::Long(0)),
+    (setting("message.downconversion.enable", "false"), Kind::Flag),
+    (setting("message.timestamp.after.max.ms", NEVER), Kind::Long(0)),
+    (setting("message.timestamp.before.max.ms", NEVER), Kind::Long(0)),
+    (setting("message.timestamp.difference.max.ms", NEVER), Kind::Long(0)),
+    (TIME_TYPE, Kind::OneOf(&["CreateTime", "LogAppendTime"])),
+    (DIRTY_RATIO, Kind::Ratio),
+    (LAG_MS_MIN, Kind::Long(0)),
+    (setting("min.insync.replicas", "1"), Kind::Long(1)),
+    (setting("preallocate", "false"), Kind::Flag),
+    (setting("remote.copy.lag.bytes", "-1"), Kind::Long(-1)),
+    (setting("remote.copy.lag.ms", "0"), Kind::Long(-1)),
+    (setting("remote.log.copy.disable", "false"), Kind::Flag),
+    (setting("remote.log.delete.on.disable", "false"), Kind::Flag),
+    (REMOTE_STORAGE, Kind::Flag),
+    (RETENTION_BYTES, Kind::Long(i64::MIN)),
+    (RETENTION_MS, Kind::Long(-1)),
+    (SEGMENT_BYTES, Kind::Long(1)),
+    (setting("segment.index.bytes", "10485760"), Kind::Long(0)),
+    (setting("segment.jitter.ms", "0"), Kind::Long(0)),
+    (SEGMENT_MS, Kind::Long(1)),
+    (setting("unclean.leader.election.enable", "false"), Kind::Flag),
 ];
 
 const VALUE_BYTES_MAX: usize = 1_024;
 
-pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-pub(super) fn known(name: &str) -> Result<(&'static str, Kind), Refusal> {
-    let found = KNOWN.iter().find(|(known, ..)| *known == name).map(|(_, default, kind)| (*default, *kind));
+pub(super) fn known(name: &str) -> Result<(Setting, Kind), Refusal> {
+    let found = KNOWN.iter().find(|(known, _)| known.name == name).copied();
     found.ok_or_else(|| Refusal::new(Code::InvalidConfig, format!("Unknown topic config name: {name}")))
 }
 
 pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
+    let text = value.trim();
+    let flag = text.to_lowercase().parse::<bool>();
     let (fits, expected) = match known(name)?.1 {
-        Kind::Flag => (value.to_lowercase().parse::<bool>().is_ok(), "true or false".into()),
-        Kind::Number(least) => (
-            value.trim().parse().is_ok_and(|number: i64| number >= least),
-            format!("a whole number from {least}"),
+        Kind::Flag => (flag.is_ok(), "true or false".into()),
+        Kind::Long(least) => {
+            (text.parse().is_ok_and(|number: i64| number >= least), format!("a whole number from {least}"))
+        }
+        Kind::Int(least, most) => (
+            text.parse().is_ok_and(|number: i32| (least..=most).contains(&number)),
+            format!("a whole number from {least} to {most}"),
         ),
-        Kind::Ratio => (
-            value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)),
-            "a number from 0 to 1".into(),
-        ),
-        Kind::OneOf(words) => (words.contains(&value), format!("one of {}", words.join(", "))),
+        Kind::GzipLevel => {
+            (matches!(text.parse(), Ok(-1 | 1..=9)), "a whole number from 1 to 9, or -1".into())
+        }
+        Kind::Ratio => {
+            (text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)), "a number from 0 to 1".into())
+        }
+        Kind::OneOf(words) => (words.contains(&text), format!("one of {}", words.join(", "))),
         Kind::List(words) => (
-            items(value).all(|item| words.is_empty() || words.contains(&item)),
+            items(text).all(|item| words.is_empty() || words.contains(&item)),
             format!("a list of {}", words.join(", ")),
         ),
     };
-    match fits && value.len() <= VALUE_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Refusal::new(Code::InvalidConfig, format!("{name} is {expected}, not {value:?}"))),
+    if !fits || value.len() > VALUE_BYTES_MAX {
+        return Err(Refusal::new(Code::InvalidConfig, format!("{name} is {expected}, not {value:?}")));
     }
+    if name == REMOTE_STORAGE.name && flag == Ok(true) {
+        return Err(Refusal::new(
+            Code::InvalidConfig,
+            format!("{name} must be false: the brokers have no remote storage"),
+        ));
+    }
+    Ok(())
 }
 
-/// What clients have set.
-pub(super) fn stored(own: &Map<String, Value>) -> Configs {
-    own.get(OWN_PROPERTY)
-        .and_then(|own| serde_json::from_value(own["configs"].clone()).ok())
-        .unwrap_or_default()
+/// Checks the settings that limit each other.
+pub(super) fn check_together(configs: &Configs) -> Result<(), Refusal> {
+    if LAG_MS_MIN.number(configs) > LAG_MS_MAX.number(configs) {
+        let reason = format!("{} must not be greater than {}", LAG_MS_MIN.name, LAG_MS_MAX.name);
+        return Err(Refusal::new(Code::InvalidConfig, reason));
+    }
+    Ok(())
 }
 
-fn value<'a>(configs: &'a Configs, name: &str) -> &'a str {
-    configs.get(name).map_or_else(|| known(name).map_or("", |(default, _)| default), String::as_str)
+/// Kafka refuses DeleteRecords on a topic that is only compacted.
+pub(super) fn allows_deleting_records(configs: &Configs) -> bool {
+    deletes(configs) || !is_compacted(configs)
 }
 
-fn number(configs: &Configs, name: &str) -> i64 {
-    value(configs, name).trim().parse().unwrap_or(-1)
+/// The settings that apply to a topic, but for the defaults.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct InForce {
+    pub(super) own: Configs,
+    /// The retention limits of the namespace, if the topic has none.
+    pub(super) inherited: Configs,
 }
 
-pub(super) fn is_compacted(configs: &Configs) -> bool {
-    items(value(configs, CLEANUP)).any(|policy| policy == "compact")
-}
-
-/// In whole units and at least one, so that nothing goes earlier than was asked for. -1 stays.
-fn rounded_up(number: i64, unit: u64) -> i64 {
-    u64::try_from(number).map_or(-1, |number| number.div_ceil(unit).max(1).cast_signed())
-}
-
-/// What is set, with the retention that is in force where that is another one.
-pub(super) fn in_force(own: &Map<String, Value>, policies: &TopicPolicies) -> Configs {
-    let mut configs = stored(own);
-    let retention = policies.retention;
-    let limits = [
-        (RETENTION_MS, MINUTE_MS, retention.time.map(|time| time.as_secs() / 60)),
-        (RETENTION_BYTES, MB, retention.size_bytes.map(|bytes| bytes / MB)),
-    ];
-    for (name, unit, units) in limits.into_iter().filter(|_| !is_compacted(&stored(own))) {
-        let units = units.map_or(-1, u64::cast_signed);
-        if rounded_up(number(&configs, name), unit) != units {
-            configs.insert(name.into(), units.saturating_mul(unit.cast_signed()).max(-1).to_string());
+/// `inherited` is the retention of the topic's namespace.
+pub(super) fn in_force(own: &Map<String, Value>, inherited: Retention) -> InForce {
+    let mut found = InForce { own: stored(own), ..InForce::default() };
+    if is_compacted(&found.own) {
+        return found;
+    }
+    let retention = own.get(RETENTION).map(pulsar_retention);
+    for ((setting, unit), units) in LIMITS.into_iter().zip(in_units(retention.unwrap_or(inherited))) {
+        if rounded_up(setting.number(&found.own), unit) != units {
+            found.own.remove(setting.name);
+            let source = if retention.is_some() { &mut found.own } else { &mut found.inherited };
+            source.insert(setting.name.into(), units.saturating_mul(unit.cast_signed()).max(-1).to_string());
         }
     }
-    configs
+    found
 }
 
-/// Writes the configuration into a topic's own policies; with `retains`, also the retention and compaction that it comes to.
+/// Changes the settings in a topic's own policies, and the policies that are derived from them. An error changes nothing.
+pub(super) fn change(
+    own: &mut Map<String, Value>,
+    inherited: Retention,
+    apply: impl FnOnce(&mut Configs) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let mut before = in_force(own, inherited).own;
+    let retention = own.get(RETENTION).map(pulsar_retention).filter(|_| !is_compacted(&before));
+    if retention == Some(Retention::NONE) {
+        // A topic that retains nothing shows two limits of 0. Setting one of them means that one alone.
+        before.retain(|name, _| LIMITS.iter().all(|(limit, _)| limit.name != name));
+    }
+    let mut configs = before.clone();
+    apply(&mut configs)?;
+    if [LAG_MS_MIN, LAG_MS_MAX].iter().any(|lag| before.get(lag.name) != configs.get(lag.name)) {
+        check_together(&configs)?;
+    }
+    let retains = retain_differently(&before, &configs);
+    store(own, &configs, retains);
+    if !retains || is_compacted(&configs) {
+        return Ok(());
+    }
+    if is_compacted(&before) {
+        own.remove(THRESHOLD);
+        own[OWN_PROPERTY][WAS_COMPACTED] = json!(true);
+    }
+    if inherited != Retention::NONE && deletes(&configs) {
+        // A limit that is not set follows the namespace, unless the topic has had its own all along.
+        let kept = retention.filter(|retention| *retention != Retention::NONE);
+        let units = [0, 1].map(|at| match LIMITS[at] {
+            (limit, unit) if configs.contains_key(limit.name) => rounded_up(limit.number(&configs), unit),
+            (limit, _) => {
+                in_units(kept.filter(|_| !before.contains_key(limit.name)).unwrap_or(inherited))[at]
+            }
+        });
+        if units == in_units(inherited) && LIMITS.iter().all(|(limit, _)| !configs.contains_key(limit.name)) {
+            own.remove(RETENTION);
+        } else {
+            store_retention(own, units);
+        }
+    }
+    Ok(())
+}
+
+/// Writes the configuration into a topic's own policies; with `retains`, also the retention and compaction derived from it.
 pub(super) fn store(own: &mut Map<String, Value>, configs: &Configs, retains: bool) {
     own.entry(OWN_PROPERTY).or_insert_with(|| json!({}))["configs"] = json!(configs);
     if !retains {
         return;
     }
-    let (ms, bytes) = match is_compacted(configs) {
-        // The log keeps tombstones, which a compaction takes out at once.
-        true => (number(configs, TOMBSTONES_MS).max(number(configs, LAG_MS)), -1),
-        false => (number(configs, RETENTION_MS), number(configs, RETENTION_BYTES)),
-    };
-    let minutes = rounded_up(ms, MINUTE_MS).min(i32::MAX.into());
-    own.insert(
-        "retention_policies".into(),
-        json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": rounded_up(bytes, MB)}),
-    );
     if is_compacted(configs) {
-        own.insert(
-            "compaction_threshold".into(),
-            json!(number(configs, SEGMENT_BYTES).min(COMPACTED_AFTER_BYTES)),
-        );
+        // A compaction by Pulsar's rules drops tombstones at once, so the log keeps them.
+        let ms = TOMBSTONES_MS.number(configs).max(LAG_MS_MIN.number(configs));
+        store_retention(own, [rounded_up(ms, MINUTE_MS), -1]);
+        own.insert(THRESHOLD.into(), json!(SEGMENT_BYTES.number(configs).min(COMPACTED_AFTER_BYTES)));
+    } else {
+        store_retention(own, LIMITS.map(|(limit, unit)| rounded_up(limit.number(configs), unit)));
     }
 }
 
-pub(super) fn without_retention(mut configs: Configs) -> Configs {
-    configs.retain(|name, _| name != RETENTION_MS && name != RETENTION_BYTES);
-    configs
+fn store_retention(own: &mut Map<String, Value>, [minutes, megabytes]: [i64; 2]) {
+    own.insert(RETENTION.into(), json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": megabytes}));
 }
 
-/// Whether two configurations keep different messages.
+/// Whether two configurations lead to different Pulsar policies.
 pub(super) fn retain_differently(one: &Configs, other: &Configs) -> bool {
-    let names = if is_compacted(other) {
-        [CLEANUP, TOMBSTONES_MS, LAG_MS, SEGMENT_BYTES].as_slice()
+    let settings = if is_compacted(other) {
+        [CLEANUP, TOMBSTONES_MS, LAG_MS_MIN, SEGMENT_BYTES].as_slice()
     } else {
         &[CLEANUP, RETENTION_MS, RETENTION_BYTES]
     };
-    names.iter().any(|name| one.get(*name) != other.get(*name))
+    settings.iter().any(|setting| one.get(setting.name) != other.get(setting.name))
 }
 
 /// What holds for the batches of a topic.
@@ -203,11 +264,11 @@ pub(super) struct ForProducers {
 impl ForProducers {
     pub(super) fn new(configs: &Configs, policies: &TopicPolicies) -> Self {
         let bytes_max =
-            usize::try_from(number(configs, BATCH_BYTES)).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
+            usize::try_from(BATCH_BYTES.number(configs)).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
         ForProducers {
             batch_bytes_max: policies.message_bytes_max.map_or(bytes_max, |max| max.min(bytes_max)),
             needs_keys: is_compacted(configs),
-            has_append_time: value(configs, TIME_TYPE) == "LogAppendTime",
+            has_append_time: TIME_TYPE.text(configs) == "LogAppendTime",
         }
     }
 }
@@ -222,34 +283,78 @@ mod tests {
         pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
     }
 
+    fn set(own: &mut Map<String, Value>, inherited: Retention, pairs: &[(&str, &str)]) {
+        let apply = |before: &mut Configs| {
+            before.extend(configs(pairs));
+            Ok(())
+        };
+        change(own, inherited, apply).unwrap();
+    }
+
+    fn retention(ms: Option<u64>, size_bytes: Option<u64>) -> Retention {
+        Retention { time: ms.map(Duration::from_millis), size_bytes }
+    }
+
     #[test]
-    fn nothing_is_deleted_earlier_than_was_asked_for_and_what_was_set_is_told_back() {
+    fn retention_is_exact_and_reads_back_as_it_was_set() {
+        let week = Some(604_800_000);
         let cases = [
-            (configs(&[]), Some(7 * 24 * 60), None),
-            (configs(&[(RETENTION_MS, "60001"), (RETENTION_BYTES, "0")]), Some(2), Some(MB)),
-            (configs(&[(RETENTION_MS, "-1")]), None, None),
-            (configs(&[(CLEANUP, "compact,delete"), (RETENTION_BYTES, "1")]), Some(24 * 60), None),
+            (configs(&[]), retention(week, None)),
+            (
+                configs(&[("retention.ms", "60001"), ("retention.bytes", "9")]),
+                retention(Some(60_001), Some(9)),
+            ),
+            (configs(&[("retention.ms", "-1"), ("retention.bytes", "-5")]), retention(None, None)),
+            (configs(&[("retention.ms", "0")]), retention(Some(1), None)),
+            (configs(&[("retention.bytes", "0")]), retention(Some(1), None)),
+            (configs(&[("retention.ms", NEVER)]), retention(Some(i32::MAX as u64 * MINUTE_MS), None)),
+            (configs(&[("cleanup.policy", "")]), retention(None, None)),
+            (
+                configs(&[("cleanup.policy", "compact,delete"), ("retention.bytes", "7")]),
+                retention(week, Some(7)),
+            ),
         ];
-        for (set, minutes, bytes) in cases {
+        for (set, expected) in cases {
             let mut own = Map::new();
             store(&mut own, &set, true);
-            let policies = TopicPolicies::new(&Map::new(), &own);
-            assert_eq!(
-                (policies.retention.time, policies.retention.size_bytes),
-                (minutes.map(Duration::from_mins), bytes)
-            );
-            assert_eq!(
-                (policies.compaction_threshold.is_some(), in_force(&own, &policies)),
-                (is_compacted(&set), set)
-            );
+            assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, expected, "{set:?}");
+            assert_eq!(in_force(&own, Retention::NONE), InForce { own: set, ..InForce::default() });
         }
     }
 
     #[test]
-    fn a_topic_without_a_retention_says_so() {
+    fn a_later_pulsar_retention_overrides_the_setting_until_that_is_set_again() {
+        let mut own = Map::new();
+        set(&mut own, Retention::NONE, &[("retention.ms", "5")]);
+        store_retention(&mut own, [3, -1]);
+        assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(Some(180_000), None));
+        assert_eq!(in_force(&own, Retention::NONE).own, configs(&[("retention.ms", "180000")]));
+        set(&mut own, Retention::NONE, &[("retention.ms", "5")]);
+        assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(Some(5), None));
+    }
+
+    #[test]
+    fn a_limit_that_is_not_set_follows_the_namespace() {
+        let (mut own, inherited) = (Map::new(), retention(None, Some(MB)));
+        set(&mut own, inherited, &[("segment.ms", "5")]);
+        let limits = configs(&[("retention.ms", "-1"), ("retention.bytes", "1048576")]);
         assert_eq!(
-            in_force(&Map::new(), &TopicPolicies::default()),
-            configs(&[(RETENTION_MS, "0"), (RETENTION_BYTES, "0")])
+            in_force(&own, inherited),
+            InForce { own: configs(&[("segment.ms", "5")]), inherited: limits }
         );
+        set(&mut own, inherited, &[("retention.bytes", "9")]);
+        assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(None, Some(9)));
+        let clear = |configs: &mut Configs| {
+            configs.clear();
+            Ok(())
+        };
+        change(&mut own, inherited, clear).unwrap();
+        assert!(!own.contains_key(RETENTION));
+    }
+
+    #[test]
+    fn a_topic_without_a_retention_reports_limits_of_zero() {
+        let inherited = configs(&[("retention.ms", "0"), ("retention.bytes", "0")]);
+        assert_eq!(in_force(&Map::new(), Retention::NONE), InForce { inherited, ..InForce::default() });
     }
 }
