@@ -83,6 +83,16 @@ impl ManagedLedger {
         self.let_go_of(Some(slowest), Last::MayGo)
     }
 
+    /// Like [`Self::trim`], but only for ledgers that were closed at least `age` before the newest closed one.
+    pub(crate) fn trim_older(&mut self, slowest: Option<MarkDelete>, age: Duration) -> usize {
+        let (list, now_ms) = (self.ledgers(), self.env.clock.unix_ms());
+        let closed = |id| list.span(id).1.map(Duration::from_millis);
+        let newest = list.iter().rev().find_map(|(id, _)| closed(id));
+        let trimmable = trim::trimmable(list, slowest, self.config.retention, Last::Stays, now_ms);
+        let gone = trimmable.into_iter().take_while(|id| closed(*id).map(|at| at + age) <= newest).collect();
+        self.let_go(gone)
+    }
+
     fn let_go_of(&mut self, slowest: Option<MarkDelete>, last: Last) -> usize {
         let now_ms = self.env.clock.unix_ms();
         let gone = trim::trimmable(self.ledgers(), slowest, self.config.retention, last, now_ms);

@@ -22,11 +22,25 @@ const BEGAN_PROPERTY: &str = "magnetar.began";
 /// The index of the first message behind the ledgers that have [`INDEXES_PROPERTY`]. There only if the log is indexed.
 const NEXT_INDEX_PROPERTY: &str = "magnetar.next-index";
 
+/// The position of the last entry that has expired, while its ledger is listed.
+const EXPIRED_PROPERTY: &str = "magnetar.expired";
+
+/// `since closed owner`: see [`Unused`]. It counts only if that owner wrote the record, because brokers that do not know the
+/// property carry it along.
+const UNUSED_PROPERTY: &str = "magnetar.unused";
+
 /// Of a closed ledger: see [`Indexes`].
 const INDEXES_PROPERTY: &str = "magnetar.indexes";
 
 /// Holds [`Record::incarnation`].
 const INCARNATION_PROPERTY: &str = "magnetar.incarnation";
+
+/// A topic had no client when its owner closed it. Both times are in ms since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unused {
+    pub(crate) since_ms: u64,
+    pub(crate) closed_ms: u64,
+}
 
 /// What the record says.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,6 +56,7 @@ pub(super) struct Record {
     /// A random number that distinguishes this topic from earlier ones of the same name. It is `None` in records that
     /// Apache Pulsar or release 0b170d4 and older created.
     pub(super) incarnation: Option<u64>,
+    pub(super) unused: Option<Unused>,
 }
 
 impl Record {
@@ -57,14 +72,19 @@ impl Record {
             open.filter_map(|(_, info)| Some(info.indexes?.first)).chain(self.list.next_index()).next();
         let next_index = next_index.map(|index| key_value(NEXT_INDEX_PROPERTY, &index.to_string()));
         let incarnation = self.incarnation.map(|number| key_value(INCARNATION_PROPERTY, &number.to_string()));
-        let properties = self.properties.iter().map(|(key, value)| key_value(key, value)).chain(incarnation);
+        let expired = self.list.expired().map(|last| key_value(EXPIRED_PROPERTY, &last.to_string()));
+        let unused = self.unused.map(|Unused { since_ms, closed_ms }| {
+            key_value(UNUSED_PROPERTY, &format!("{since_ms} {closed_ms} {}", self.owner))
+        });
+        let own = [let_go, began, next_index, expired, unused, incarnation];
+        let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
         let info = wire::ManagedLedgerInfo {
             ledger_info: self.list.iter().map(|(id, info)| encode_ledger(id, info)).collect(),
             terminated_position: self.terminated.map(|mark| {
                 let (ledger_id, entry_id) = mark.to_wire();
                 wire::NestedPositionInfo { ledger_id, entry_id }
             }),
-            properties: properties.chain(let_go).chain(began).chain(next_index).collect(),
+            properties: properties.chain(own.into_iter().flatten()).collect(),
             magnetar_owner: Some(self.owner).filter(|owner| *owner != 0),
         };
         info.encode_to_vec().into()
@@ -101,12 +121,18 @@ impl Record {
         if let Some(index) = properties.remove(NEXT_INDEX_PROPERTY) {
             list.index_from(index.parse().map_err(|_| corrupt(format!("{index} is no index")))?);
         }
+        if let Some(expired) = properties.remove(EXPIRED_PROPERTY) {
+            list.expire(
+                parse_position(&expired).ok_or_else(|| corrupt(format!("{expired} is no position")))?,
+            );
+        }
         let owner = info.magnetar_owner.unwrap_or(0);
+        let unused = properties.remove(UNUSED_PROPERTY).and_then(|text| parse_unused(&text, owner));
         let incarnation = properties
             .remove(INCARNATION_PROPERTY)
             .map(|text| text.parse().map_err(|_| corrupt(format!("the incarnation {text} is not a number"))))
             .transpose()?;
-        Ok(Self { list, terminated, properties, owner, incarnation })
+        Ok(Self { list, terminated, properties, owner, incarnation, unused })
     }
 }
 
@@ -145,7 +171,13 @@ fn decode_ledger(wire: managed_ledger_info::LedgerInfo) -> Result<(LedgerId, Led
     Ok((id, LedgerInfo { state, properties, offload: wire.offload_context, indexes: indexes.transpose()? }))
 }
 
-fn parse_position(text: &str) -> Option<Position> {
+fn parse_unused(text: &str, owner: u64) -> Option<Unused> {
+    let mut numbers = text.split(' ').map(|word| word.parse().ok());
+    let unused = Unused { since_ms: numbers.next()??, closed_ms: numbers.next()?? };
+    (numbers.next()? == Some(owner)).then_some(unused)
+}
+
+pub(crate) fn parse_position(text: &str) -> Option<Position> {
     let (ledger, entry) = text.split_once(':')?;
     Some(Position::new(LedgerId(ledger.parse().ok()?), EntryId(entry.parse().ok()?)))
 }

@@ -3,7 +3,7 @@
 
 use super::deleting::transact_deleting;
 use super::error::MlError;
-use super::info::Record;
+use super::info::{Record, Unused};
 use crate::trouble::Trouble;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
@@ -37,6 +37,8 @@ pub(super) struct InfoStore {
     /// Changes that are in the store.
     durable: u64,
     write: Option<Write>,
+    /// The previous owner's note, which this owner has removed from the record.
+    pub(super) found_unused: Option<Unused>,
 }
 
 struct Write {
@@ -63,6 +65,7 @@ impl InfoStore {
             generation: 0,
             durable: 0,
             write: None,
+            found_unused: None,
         }
     }
 

@@ -85,12 +85,15 @@ pub struct LedgerList {
     began_ms: u64,
     /// Of the next message to be appended. `None`: the log is not indexed.
     next_index: Option<u64>,
+    /// The entries up to here are not read any more, and wait for their ledger to be deleted. It only moves forwards, and is
+    /// `None` again once that ledger is gone. Positions run through these entries as before.
+    expired: Option<Position>,
 }
 
 impl LedgerList {
     /// A list of the given ledgers with nothing confirmed but what is closed.
     pub fn new(ledgers: BTreeMap<LedgerId, LedgerInfo>) -> Self {
-        let mut list = Self { ledgers, last_confirmed: None, began_ms: 0, next_index: None };
+        let mut list = Self { ledgers, last_confirmed: None, began_ms: 0, next_index: None, expired: None };
         list.last_confirmed = list.ledgers.iter().rev().find_map(|(id, info)| match info.state {
             LedgerState::Closed { entries, .. } => {
                 entries.checked_sub(1).map(|last| Position::new(*id, EntryId(last)))
@@ -112,6 +115,23 @@ impl LedgerList {
     /// The last entry, if its ledger is deleted and no entry came since.
     pub(super) fn let_go(&self) -> Option<Position> {
         self.last_confirmed.filter(|last| self.get(last.ledger_id).is_none())
+    }
+
+    /// The last entry that has expired and is still stored.
+    pub(crate) fn expired(&self) -> Option<Position> {
+        self.expired
+    }
+
+    /// Lets the entries up to this one expire. It does nothing if their ledger is gone.
+    pub(super) fn expire(&mut self, last: Position) {
+        if self.ledgers.contains_key(&last.ledger_id) {
+            self.expired = self.expired.max(Some(last));
+        }
+    }
+
+    /// Moves a mark behind the expired entries.
+    pub(crate) fn skip_expired(&self, mark: MarkDelete) -> MarkDelete {
+        self.expired.map_or(mark, |last| mark.max(last.into()))
     }
 
     /// No entry was stored before this time, in ms since 1970; 0: unknown.
@@ -146,6 +166,7 @@ impl LedgerList {
 
     /// The confirmed entry that has so many before it.
     pub fn nth(&self, mut before: u64) -> Option<Position> {
+        before += self.expired.map_or(0, |last| self.count_between(MarkDelete::before(LedgerId(0)), last));
         for (id, _) in self.iter() {
             match before.checked_sub(self.confirmed_count(id)) {
                 Some(rest) => before = rest,
@@ -243,6 +264,9 @@ impl LedgerList {
         {
             self.begin(closed_at_ms);
         }
+        if self.expired.is_some_and(|last| self.is_before_all(last.ledger_id)) {
+            self.expired = None;
+        }
     }
 
     /// Moves the confirmed position on.
@@ -305,14 +329,14 @@ impl LedgerList {
 
     /// The first position that holds a confirmed entry.
     pub fn first_position(&self) -> Option<Position> {
-        let first = self.valid_from(Position::new(*self.ledgers.keys().next()?, EntryId::ZERO));
+        let first = self.next_after(self.skip_expired(MarkDelete::before(*self.ledgers.keys().next()?)));
         (first <= self.last_confirmed?).then_some(first)
     }
 
     /// The mark before everything that is still there.
     pub fn earliest(&self) -> MarkDelete {
         match (self.ledgers.keys().next(), self.last_confirmed) {
-            (Some(first), _) => MarkDelete::before(*first),
+            (Some(first), _) => self.skip_expired(MarkDelete::before(*first)),
             (None, Some(last)) => last.into(),
             (None, None) => MarkDelete::before(LedgerId(0)),
         }

@@ -152,6 +152,8 @@ async fn take_over(
         // Always written: the new version keeps an older owner from adding a ledger, and the new owner number
         // keeps any other owner from taking this for its own write.
         record.owner = env.random.next_u64();
+        // The new owner may have clients and then crash, so the stored record must not say that the topic is unused.
+        let unused = record.unused.take();
         let put = Op::Put { key: key.clone(), value: record.encode(), expect, lease: None };
         let deletions = empty.into_iter().map(Client::deletion);
         let ops =
@@ -159,7 +161,8 @@ async fn take_over(
         match env.metadata.transact(ops.collect()).await {
             Ok(versions) => {
                 // The list's put is the first one, the ledger's the last.
-                let info = store(env, name, record, version_of_put(versions.first())?);
+                let mut info = store(env, name, record, version_of_put(versions.first())?);
+                info.found_unused = unused;
                 let draft = match draft {
                     Some(draft) => Some((draft, version_of_put(versions.last())?)),
                     None => None,

@@ -19,6 +19,7 @@ const GONE_MAX: usize = 16;
 #[derive(Clone)]
 pub struct MlReader {
     shared: Arc<Shared>,
+    skips_expired: bool,
 }
 
 /// The state that the owner shares with its readers. Locks are held for a look-up, never across an await.
@@ -101,7 +102,12 @@ impl Shared {
 
 impl MlReader {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+        Self { shared, skips_expired: true }
+    }
+
+    /// Returns a reader that also sees expired entries. It serves searches, and never clients.
+    pub(crate) fn with_expired(self) -> Self {
+        Self { skips_expired: false, ..self }
     }
 
     /// Entries in order, from the first one at or after `from` (which may lie in a ledger that is gone, or past a
@@ -151,7 +157,10 @@ impl MlReader {
     /// The entries of one ledger to be read next.
     fn range_at(&self, from: Position, max: usize, up_to: Position) -> Option<(LedgerId, EntryId, EntryId)> {
         let list = self.shared.view().list.clone();
-        let first = list.valid_from(from);
+        let mut first = list.valid_from(from);
+        if let Some(expired) = list.expired().filter(|_| self.skips_expired) {
+            first = first.max(list.next_valid(expired));
+        }
         if first > up_to || max == 0 {
             return None;
         }

@@ -278,7 +278,9 @@ impl ManagedLedger {
             bytes: writer.length(),
             age: now.saturating_sub(*opened_at),
         };
-        if rollover::is_due(filling, &self.config)
+        // Expired entries free their space only with their ledger, so that must stop growing.
+        let has_expired = self.ledgers().expired().is_some_and(|last| last.ledger_id == writer.id());
+        if (has_expired || rollover::is_due(filling, &self.config))
             && self.prepared.is_none()
             && !self.stopping
             && now >= self.create_not_before

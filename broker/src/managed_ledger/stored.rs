@@ -3,7 +3,7 @@
 use super::backlog::{Extent, bytes_after};
 use super::config::Retention;
 use super::error::MlError;
-use super::info::Record;
+use super::info::{Record, Unused};
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::trim::{self, Last};
@@ -12,12 +12,19 @@ use super::trim::{self, Last};
 #[derive(Debug)]
 pub struct StoredLedgers {
     list: LedgerList,
+    unused: Option<Unused>,
 }
 
 impl StoredLedgers {
     /// Reads the record of the managed ledger `name`.
     pub fn decode(name: &str, record: &[u8]) -> Result<Self, MlError> {
-        Ok(Self { list: Record::decode(name, record)?.list })
+        let Record { list, unused, .. } = Record::decode(name, record)?;
+        Ok(Self { list, unused })
+    }
+
+    /// Since when the topic has had no client, if its last owner has noted that.
+    pub(crate) fn unused_since_ms(&self) -> Option<u64> {
+        self.unused.map(|unused| unused.since_ms)
     }
 
     /// Reads the number that distinguishes the managed ledger `name` from earlier ones of that name, if it has one.
@@ -53,7 +60,18 @@ impl StoredLedgers {
     /// When ledgers can be let go of, in ms since 1970; `now_ms` if some can now, `None` if something else must happen first.
     /// `slowest` is the lowest durable mark-delete of a topic that has subscriptions; `None`: it has none.
     pub fn next_trim(&self, slowest: Option<MarkDelete>, retention: Retention, now_ms: u64) -> Option<u64> {
-        let last = if slowest.is_some() { Last::MayGo } else { Last::Stays };
+        self.next_trim_of(slowest, retention, slowest.is_some(), now_ms)
+    }
+
+    /// Like [`Self::next_trim`], and the caller decides whether the last ledger may go.
+    pub(crate) fn next_trim_of(
+        &self,
+        slowest: Option<MarkDelete>,
+        retention: Retention,
+        last_may_go: bool,
+        now_ms: u64,
+    ) -> Option<u64> {
+        let last = if last_may_go { Last::MayGo } else { Last::Stays };
         match trim::trimmable(&self.list, slowest, retention, last, now_ms).is_empty() {
             true => trim::next_release(&self.list, slowest, retention, last).filter(|at| *at > now_ms),
             false => Some(now_ms),

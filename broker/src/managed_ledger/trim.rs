@@ -27,7 +27,7 @@ impl Last {
 /// The ledgers at the front of the list that every durable cursor has passed and that retention no longer holds.
 ///
 /// `slowest` is the lowest durable mark-delete; `None` means that no durable cursor holds anything. Only a prefix goes: the
-/// entries that remain have no gaps.
+/// entries that remain have no gaps. A ledger whose entries have all expired always goes.
 pub(super) fn trimmable(
     list: &LedgerList,
     slowest: Option<MarkDelete>,
@@ -37,12 +37,16 @@ pub(super) fn trimmable(
 ) -> Vec<LedgerId> {
     let mut remaining: u64 = list.iter().map(|(_, info)| info.closed_size()).sum();
     let mut gone = Vec::new();
-    for (id, info) in list.iter().take(last.candidates(list)) {
+    let slowest = slowest.map(|mark| list.skip_expired(mark));
+    for (at, (id, info)) in list.iter().enumerate() {
         let LedgerState::Closed { entries, size, closed_at_ms } = info.state else { break };
         let after = remaining - size;
-        if !is_consumed(id, entries, slowest)
-            || !is_released(retention, now_ms.saturating_sub(closed_at_ms), after)
-        {
+        let has_expired =
+            list.expired().is_some_and(|expired| is_consumed(id, entries, Some(expired.into())));
+        let is_held = at >= last.candidates(list)
+            || !is_consumed(id, entries, slowest)
+            || !is_released(retention, now_ms.saturating_sub(closed_at_ms), after);
+        if is_held && !has_expired {
             break;
         }
         remaining = after;

@@ -75,7 +75,8 @@ impl<'a> Finder<'a> {
                     false => high = middle,
                 }
             }
-            return Ok(Some(at(high)));
+            // An expired entry reads as the first one that has not expired.
+            return Ok(list.first_position().map(|first| first.max(at(high))));
         }
         Ok(None)
     }

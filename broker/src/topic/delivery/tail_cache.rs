@@ -198,6 +198,13 @@ impl TailCache {
         }
     }
 
+    /// Drops the entries up to `last`, which must not be read any more.
+    pub(crate) fn expire(&mut self, last: Position) {
+        while self.entries.front().is_some_and(|entry| entry.position <= last) {
+            self.pop();
+        }
+    }
+
     pub(crate) fn clear(&mut self) {
         while !self.entries.is_empty() {
             self.pop();
