@@ -93,10 +93,12 @@ pub struct CursorStore {
     /// No bookies took a new ledger: the next try is not before that.
     no_ledger_until: Duration,
     pub(super) properties: BTreeMap<String, String>,
-    /// Since when the cursor has had no consumer; written with the head when the cursor is closed.
+    /// Since when the cursor has had no consumer; written with every head.
     unused_since_ms: Option<u64>,
     /// What its last owner wrote there.
     taken_unused_since_ms: Option<u64>,
+    /// When that owner wrote the head, in ms since 1970.
+    taken_written_ms: u64,
 }
 
 impl CursorStore {
@@ -205,7 +207,12 @@ impl CursorStore {
         if self.fits_head(&snapshot) {
             return self.write_last(snapshot).await;
         }
-        self.persist(snapshot).await?;
+        let version = self.version;
+        self.persist(snapshot.clone()).await?;
+        if self.version == version {
+            // Only the head says since when the cursor has been unused.
+            self.put_head(self.ledger, snapshot).await?;
+        }
         if let Some(writer) = self.writer.get_mut().take() {
             writer.close().await?;
         }
@@ -264,6 +271,7 @@ impl CursorStore {
             properties: BTreeMap::new(),
             unused_since_ms: None,
             taken_unused_since_ms: None,
+            taken_written_ms: 0,
         }
     }
 
@@ -271,6 +279,20 @@ impl CursorStore {
     /// owner did not close it.
     pub fn unused_since_ms(&self) -> u64 {
         self.taken_unused_since_ms.unwrap_or_else(|| self.env.clock.unix_ms())
+    }
+
+    pub(crate) fn taken_written_ms(&self) -> u64 {
+        self.taken_written_ms
+    }
+
+    /// Has the head say since when the cursor has had no consumer, or with `None` nothing about it. Durable when this returns.
+    pub(crate) async fn record_unused(
+        &mut self,
+        since_ms: Option<u64>,
+        snapshot: Snapshot,
+    ) -> Result<(), CursorError> {
+        self.unused_since_ms = since_ms;
+        self.change_properties(self.properties.clone(), snapshot).await
     }
 
     pub(super) async fn load_head(&mut self) -> Result<Head, CursorError> {
@@ -287,6 +309,7 @@ impl CursorStore {
         self.properties = head.properties;
         self.ledger = head.ledger;
         self.taken_unused_since_ms = head.unused_since_ms;
+        self.taken_written_ms = head.last_active_ms;
         let recorded = match head.ledger {
             None => None,
             Some(id) => self.last_record(id).await?,

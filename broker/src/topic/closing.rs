@@ -83,6 +83,13 @@ impl Topic {
         if self.base.failed.is_none() {
             self.finish_appends().await;
         }
+        let (upkeep, rooms) = self.rooms();
+        let is_deleted = matches!(ending, Some(Ending::Deleted(..)));
+        if let (Some(unused), Ok(ml)) =
+            (upkeep.unused_note(&rooms).filter(|_| !is_deleted), self.base.log.stored_mut())
+        {
+            ml.note_unused(unused);
+        }
         let departed = self.take_clients();
         // The caller may be gone by now: then clients look the topic up.
         match ending {

@@ -11,11 +11,12 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use crate::cursor::{Cursor, CursorError, CursorStore, Written};
-use crate::managed_ledger::MarkDelete;
+use crate::managed_ledger::{MarkDelete, Unused};
 use crate::topic::client::{AckError, Client};
 use crate::topic::error::TopicError;
 use crate::topic::event::Events;
 use crate::topic::request::Name;
+use crate::topic::upkeep::with_time_to_return;
 use crate::trouble::Trouble;
 
 /// Unconfirmed acknowledgements may be lost for this long by a crash: their messages are delivered again.
@@ -93,6 +94,10 @@ pub(crate) struct Durability {
     last_error: Option<String>,
     /// When a consumer was connected last, in ms since 1970.
     last_active_ms: u64,
+    /// When the previous owner last recorded that the cursor was unused, in ms since 1970.
+    taken_at_ms: u64,
+    /// The cursor's head may say that it is unused.
+    is_recorded_as_unused: bool,
 }
 
 fn pause_after(written: Written) -> Duration {
@@ -107,6 +112,8 @@ impl Durability {
     pub(crate) fn new(store: CursorStore, mark: MarkDelete) -> Self {
         Durability {
             last_active_ms: store.unused_since_ms(),
+            taken_at_ms: store.taken_written_ms(),
+            is_recorded_as_unused: false,
             store: Some(store),
             write: None,
             version: 0,
@@ -128,6 +135,31 @@ impl Durability {
     /// Written when the cursor is closed.
     pub(crate) fn note_active(&mut self, now_ms: u64) {
         self.last_active_ms = now_ms;
+    }
+
+    pub(crate) fn give_time_to_return(&mut self, age: Duration, now_ms: u64) {
+        let unused = Unused { since_ms: self.last_active_ms, closed_ms: self.taken_at_ms };
+        self.last_active_ms = with_time_to_return(unused, age, now_ms);
+    }
+
+    pub(crate) fn is_recorded_as_unused(&self) -> bool {
+        self.is_recorded_as_unused
+    }
+
+    /// Records since when the cursor has had no consumer, or with `None` that it may have one. Durable when this returns.
+    pub(crate) async fn record_unused(
+        &mut self,
+        since_ms: Option<u64>,
+        cursor: &Cursor,
+    ) -> Result<(), TopicError> {
+        self.on_stored(Duration::ZERO).await?;
+        let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
+        // A write that fails may have happened.
+        self.is_recorded_as_unused = true;
+        let recorded = store.record_unused(since_ms, cursor.snapshot()).await;
+        recorded.map_err(|error| TopicError::Metadata(error.to_string()))?;
+        self.is_recorded_as_unused = since_ms.is_some();
+        Ok(())
     }
 
     /// What a crash would fall back to: ledgers below it are not needed for this subscription.

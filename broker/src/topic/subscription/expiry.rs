@@ -10,8 +10,13 @@ use super::state::Subscription;
 use crate::managed_ledger::{LedgerList, MarkDelete};
 use crate::topic::base::Base;
 use crate::topic::delivery::after;
+use crate::topic::error::TopicError;
 use crate::topic::request::Name;
 use crate::topic::upkeep::millis;
+
+/// A cursor records that it is unused after this part of the expiry time, so that a crash does not restart the clock. Consumers that
+/// reconnect sooner cause no write.
+const RECORDED_AFTER_PART: u32 = 8;
 
 impl Subscriptions {
     fn durable(&self) -> impl Iterator<Item = &Subscription> {
@@ -61,14 +66,45 @@ impl Subscriptions {
         }
     }
 
-    /// When the next subscription will not have had a consumer for that long; `now` if that has been.
+    /// When the next subscription expires at this age, or is due for [`Self::record_unused`]; `now` if that is overdue.
     pub(crate) fn next_unused_for(&self, age: Duration, now: Duration, base: &Base) -> Option<Duration> {
         let now_ms = base.now_ms();
         let left = |subscription: &Subscription| {
             let unused = Duration::from_millis(now_ms.saturating_sub(subscription.unused_since_ms()?));
-            Some(now + age.saturating_sub(unused))
+            let is_recorded = subscription.durability.as_ref()?.is_recorded_as_unused();
+            Some(now + if is_recorded { age } else { age / RECORDED_AFTER_PART }.saturating_sub(unused))
         };
         self.durable().filter_map(left).min()
+    }
+
+    /// Records in their cursors since when subscriptions have been unused that have not reached this age yet.
+    pub(crate) async fn record_unused(&mut self, age: Duration, now_ms: u64) -> Result<(), TopicError> {
+        for subscription in self.by_name.values_mut() {
+            let Some(since_ms) = subscription.unused_since_ms() else { continue };
+            let is_due =
+                (millis(age / RECORDED_AFTER_PART)..millis(age)).contains(&now_ms.saturating_sub(since_ms));
+            if let Some(durability) =
+                subscription.durability.as_mut().filter(|found| is_due && !found.is_recorded_as_unused())
+            {
+                durability.record_unused(Some(since_ms), &subscription.cursor).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes that record back before a consumer joins: after a crash it would expire a subscription that was in use.
+    pub(super) async fn record_use(&mut self, name: &str) -> Result<(), TopicError> {
+        let Some(subscription) = self.by_name.get_mut(name) else { return Ok(()) };
+        match subscription.durability.as_mut().filter(|durability| durability.is_recorded_as_unused()) {
+            Some(durability) => durability.record_unused(None, &subscription.cursor).await,
+            None => Ok(()),
+        }
+    }
+
+    /// After a load, consumers get time to come back before their subscriptions expire at this age.
+    pub(crate) fn give_time_to_return(&mut self, age: Duration, now_ms: u64) {
+        let all = self.by_name.values_mut().filter_map(|subscription| subscription.durability.as_mut());
+        all.for_each(|durability| durability.give_time_to_return(age, now_ms));
     }
 
     /// Those that have had no consumer for that long.

@@ -18,19 +18,16 @@ use crate::topic::request::{Name, SubscriptionType};
 const RECOVERED_AT_A_TIME: usize = 16;
 
 impl Subscriptions {
-    /// Makes a subscription of a cursor that an earlier owner left. `was_closed`: that owner came to its end, so that what it
-    /// wrote of the subscription's consumers holds.
+    /// Makes a subscription of a cursor that an earlier owner left. The cursor itself records whether it was unused, so it
+    /// makes no difference whether that owner came to its end.
     pub(crate) fn restore(
         &mut self,
         name: &Name,
         (store, cursor, properties): (CursorStore, Cursor, BTreeMap<String, String>),
-        was_closed: bool,
+        _was_closed: bool,
         base: &mut Base,
     ) -> Result<(), TopicError> {
-        let mut durability = Durability::new(store, cursor.mark_delete());
-        if !was_closed {
-            durability.note_active(base.now_ms());
-        }
+        let durability = Durability::new(store, cursor.mark_delete());
         self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
         let restored = self.by_name.get_mut(name).expect("just inserted");
         (restored.set_at_ms, restored.began_at) = (0, None);

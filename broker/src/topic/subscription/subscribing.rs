@@ -58,6 +58,7 @@ impl Subscriptions {
         let name: Name = Arc::from(request.subscription.as_str());
         let compacted = compacted.filter(|_| request.read_compacted);
         self.ensure_subscription(&name, &request, base, compacted).await?;
+        self.record_use(&name).await?;
         let joined = self.join(&name, request, base);
         if joined.is_err() {
             self.drop_if_forsaken(&name);

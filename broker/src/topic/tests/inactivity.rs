@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::support::*;
 use crate::managed_ledger::Retention;
-use crate::policies::{Inactive, Keeps, TopicPolicies};
+use crate::policies::{Fixed, Inactive, Keeps, TopicPolicies};
 use crate::topic::*;
 
 /// Never the same time twice, as in life.
@@ -153,4 +153,82 @@ async fn the_time_of_a_subscription_whose_broker_died_begins_anew() {
     }
     world.clock.advance(MINUTE / 2);
     until("it expires", || async { topic.subscriptions().await.unwrap().is_empty() }).await;
+}
+
+async fn expiring_world() -> World {
+    let mut world = World::start().await;
+    let policies = TopicPolicies { subscription_expiry: Some(MINUTE), ..Default::default() };
+    world.env.policies = Arc::new(Fixed(policies));
+    world
+}
+
+/// Returns the subscriptions after the topic has done what is due.
+async fn settled_subscriptions(topic: &Handle) -> Vec<String> {
+    topic.subscriptions().await.unwrap();
+    topic.subscriptions().await.unwrap()
+}
+
+#[tokio::test]
+async fn a_subscription_expires_although_its_topic_is_reloaded_or_its_broker_dies_every_ten_seconds() {
+    for crashes in [false, true] {
+        let world = expiring_world().await;
+        let mut topic = world.topic().await;
+        topic.create_subscription("s", StartPosition::Latest, Default::default()).await.unwrap();
+        for round in 1..=7 {
+            world.clock.advance(MINUTE / 6);
+            let left = settled_subscriptions(&topic).await;
+            assert!(round >= 6 || left == ["s"], "round {round}");
+            topic = if crashes { world.topic().await } else { world.reload(&topic).await };
+            settled_subscriptions(&topic).await;
+        }
+        assert_eq!(settled_subscriptions(&topic).await, [""; 0], "crashes: {crashes}");
+    }
+}
+
+#[tokio::test]
+async fn after_an_outage_consumers_have_time_to_return_even_if_the_topic_moves_again() {
+    let world = expiring_world().await;
+    let topic = world.topic().await;
+    let _consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+    topic.close(CloseReason::Shutdown).await.unwrap();
+    world.clock.advance(MINUTE * 60);
+    let topic = world.topic().await;
+    settled_subscriptions(&topic).await;
+    world.clock.advance(Duration::from_secs(5));
+    let topic = world.reload(&topic).await;
+    assert_eq!(settled_subscriptions(&topic).await, ["s"]);
+    world.clock.advance(Duration::from_secs(10));
+    until("it expires", async || topic.subscriptions().await.unwrap().is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_joined_a_long_unused_subscription_keeps_it_over_a_crash() {
+    let world = expiring_world().await;
+    let died = world.topic().await;
+    died.create_subscription("s", StartPosition::Latest, Default::default()).await.unwrap();
+    world.clock.advance(MINUTE * 5 / 6);
+    settled_subscriptions(&died).await;
+    let _consumer = Peer::consuming(&died, SubscriptionType::Exclusive).await;
+    world.clock.advance(MINUTE * 10);
+    let topic = world.topic().await;
+    world.clock.advance(MINUTE / 2);
+    assert_eq!(settled_subscriptions(&topic).await, ["s"]);
+}
+
+#[tokio::test]
+async fn a_topic_becomes_inactive_although_it_is_reloaded_often_and_a_client_restarts_the_clock() {
+    let mut world = World::start().await;
+    world.env.policies = Arc::new(Fixed(going(Keeps::Subscriptions)));
+    let mut topic = world.topic().await;
+    for round in 1..=9 {
+        assert!(stays(delete(&topic, Duration::ZERO).await), "round {round}");
+        if round == 4 {
+            let producer = Peer::producing(&topic).await;
+            topic.close_producer(producer.producer(0)).await.unwrap();
+            topic.stats().await.unwrap();
+        }
+        world.clock.advance(MINUTE / 6);
+        topic = world.reload(&topic).await;
+    }
+    delete(&topic, Duration::ZERO).await.unwrap();
 }

@@ -15,8 +15,11 @@ use std::time::Duration;
 use magnetar_proto::ids::{LedgerId, Position};
 
 pub(super) use age::{Ages, millis};
+use cleaning::Cleaning;
+pub(super) use cleaning::Reviewed;
 pub(super) use expiry::Looked;
 use inactivity::Inactivity;
+pub(super) use inactivity::with_time_to_return;
 pub(super) use measure::measure;
 use quota::Breach;
 
@@ -106,7 +109,7 @@ impl Upkeep {
         Upkeep {
             readers_back_at: base.now() + pause,
             found: base.log.stored().ok().and_then(|ml| ml.ledgers().iter().last().map(|(id, _)| id)),
-            inactivity: Inactivity::new(base.now(), is_visit),
+            inactivity: Inactivity::new(base, is_visit),
             ..Upkeep::default()
         }
     }
