@@ -50,6 +50,7 @@ pub(super) async fn run(
     // Grows with what waits: most topics never have more than a few requests at once.
     let mut batch = Vec::new();
     let mut is_flooded = false;
+    Box::pin(topic.clean_at_load()).await;
     let closing = loop {
         if std::mem::take(&mut is_flooded) {
             // The topic's connections need the thread as well, and other topics do.
@@ -158,6 +159,7 @@ impl Topic {
                 let (upkeep, mut rooms) = self.rooms();
                 upkeep.on_looked(*looked, &mut rooms);
             }
+            Event::Reviewed(reviewed) => Box::pin(self.on_reviewed(*reviewed)).await,
             Event::Compaction(event) => self.on_compaction(*event),
             Event::Departed(letter) => {
                 let (subscriptions, cx) = self.parts();
@@ -180,8 +182,9 @@ impl Topic {
     /// Everything up to `up_to` is durable: receipts go out, and consumers may have it.
     fn on_confirmed(&mut self, up_to: Position) {
         self.publishing.on_confirmed(up_to, &mut self.base);
-        let (now_ms, shortest_age) = (self.base.now_ms(), self.base.policies.shortest_age());
-        self.base.ages.note(up_to, now_ms, shortest_age);
+        let retained = self.base.policies.retention_limits().and_then(|limits| limits.time);
+        let shortest_age = self.base.policies.shortest_age().into_iter().chain(retained).min();
+        self.base.ages.note(up_to, self.base.now_ms(), shortest_age);
         self.base.due.release = true;
         self.upkeep.on_entries(&self.base);
         self.subscriptions.on_entries();
@@ -237,6 +240,7 @@ impl Topic {
         self.subscriptions.persist_due(&self.base);
         self.publishing.keep_deduplication(&self.base);
         self.keep_compaction().await;
+        self.keep_clean();
         let (upkeep, mut rooms) = self.rooms();
         upkeep.settle(&mut rooms).await;
         if let Some(index) = &mut self.base.index {

@@ -28,6 +28,11 @@ impl Handle {
         .await
     }
 
+    /// No entry that waits for compaction was stored before this time, in ms since 1970.
+    pub(crate) async fn dirty_since_ms(&self) -> Result<Option<u64>, TopicError> {
+        self.look(|topic| Ok(topic.dirty_since_ms())).await
+    }
+
     /// From memory alone: the bytes of backlogs are estimates, and their age is left out.
     pub async fn stats(&self) -> Result<TopicStats, TopicError> {
         self.look(|topic| Ok(topic.stats())).await

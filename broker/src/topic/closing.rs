@@ -9,6 +9,7 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::Op;
 
 use super::actor::Topic;
+use super::compaction::Compaction;
 use super::departed::Departed;
 use super::error::TopicError;
 use super::log::Log;
@@ -62,6 +63,10 @@ impl Topic {
                 "topic has producers or consumers connected; `stats` shows them: close them, or use --force"
                     .into(),
             )),
+            // The compaction would start again at the next load, and a long one would never end.
+            CloseReason::Unused if rooms.compaction.is_some_and(Compaction::is_running) => {
+                Err(TopicError::InUse("the topic is being compacted".into()))
+            }
             CloseReason::Inactive { before } => upkeep.may_go(before, &rooms),
             _ => Ok(()),
         };
@@ -153,6 +158,14 @@ impl Topic {
     async fn close_storage(mut self) {
         let (upkeep, rooms) = self.rooms();
         let read_by_all = rooms.slowest_durable().filter(|_| upkeep.is_read_by_all(&rooms));
+        // Closing deletes the ledger in use only if no other is left.
+        let read_by_all = read_by_all.filter(|slowest| {
+            let ml = self.base.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);
+            let last =
+                ml.and_then(|ml| ml.last_confirmed().filter(|_| ml.retention().time == Some(Duration::ZERO)));
+            last.filter(|last| slowest.covers(*last))
+                .is_none_or(|last| self.base.save_known_producers(last.ledger_id).is_ok())
+        });
         let Topic { base, publishing, subscriptions, compaction, .. } = self;
         let Log::Stored(ml) = base.log else { return };
         let (clock, name, has_failed) = (base.env.environment.clock, base.name, base.failed.is_some());

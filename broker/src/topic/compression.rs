@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
-use flate2::write::ZlibEncoder;
+use flate2::write::{GzEncoder, ZlibEncoder};
 use magnetar_proto::kafka::batch::Codec;
 use magnetar_proto::pulsar::api::CompressionType;
 
@@ -43,6 +43,20 @@ pub(super) fn inflate_records(codec: Codec, packed: Bytes) -> Option<Bytes> {
     let mut plain = Vec::new();
     reader.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(&mut plain).ok()?;
     (plain.len() <= INFLATED_BYTES_MAX).then(|| plain.into())
+}
+
+/// Compresses the records of a batch that came with `codec`. Gzip stands in for Snappy and LZ4, whose framing differs between
+/// clients. Returns `None` if the compressor fails.
+pub(super) fn deflate_records(codec: Codec, plain: Bytes) -> Option<(Codec, Bytes)> {
+    match codec {
+        Codec::None => Some((codec, plain)),
+        Codec::Zstd => Some((codec, deflate(CompressionType::Zstd, plain)?)),
+        Codec::Gzip | Codec::Snappy | Codec::Lz4 => {
+            let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(&plain).ok()?;
+            Some((Codec::Gzip, encoder.finish().ok()?.into()))
+        }
+    }
 }
 
 /// Java's clients write a magic, two versions, and blocks behind their lengths; others one bare block.

@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::kafka::batch::{self, BatchError, HEADER_BYTES, Header};
+use magnetar_proto::kafka::batch::{self, BatchError, Codec, HEADER_BYTES, Header};
 use magnetar_proto::kafka::record::{self, Record};
 use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::entry::{self, Parts};
 use magnetar_proto::pulsar::message::{Summary, decode_base64};
 use prost::Message;
 
-use super::compression::{INFLATED_BYTES_MAX, deflate, inflate, inflate_records};
+use super::compression::{INFLATED_BYTES_MAX, deflate, deflate_records, inflate, inflate_records};
 use super::contents;
 use super::delivery::{Entry, Format};
 
@@ -43,9 +43,15 @@ pub(super) fn summary(header: &Header, now_ms: u64) -> Summary {
 
 /// Appends what stands between the stamp and a batch.
 pub(super) fn write_metadata(summary: &Summary, out: &mut BytesMut) {
+    write_batch_metadata(summary.publish_time, summary.num_messages, &[], out);
+}
+
+/// `kept` lists the records that compaction has left, and is empty for a whole batch.
+fn write_batch_metadata(publish_time: u64, offsets: u32, kept: &[u32], out: &mut BytesMut) {
     let metadata = MessageMetadata {
-        publish_time: summary.publish_time,
-        num_messages_in_batch: Some(summary.num_messages.cast_signed()),
+        publish_time,
+        num_messages_in_batch: Some(offsets.cast_signed()),
+        compacted_batch_indexes: kept.iter().map(|index| index.cast_signed()).collect(),
         ..MessageMetadata::default()
     };
     out.put_u32((metadata.encoded_len() + FORMAT.len()) as u32);
@@ -58,17 +64,31 @@ pub(super) fn is_kafka(parts: &Parts) -> bool {
     parts.broker_metadata.is_some()
         && parts.checksum.is_none()
         && memchr::memmem::find(&parts.metadata, FORMAT).is_some()
-        && Header::read(&parts.payload).is_ok()
+        && Header::read_stored(&parts.payload).is_ok()
 }
 
-/// Whether every record of a verified batch has a key. Decompresses it.
-pub(crate) fn check_keys(header: &Header, batch: &Bytes) -> Result<(), BatchError> {
-    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..));
-    record::verify(
-        header,
-        &plain.ok_or(BatchError::Invalid("it cannot be decompressed within 64 MiB"))?,
-        true,
-    )
+/// Checks the records of a producer's batch, and returns it with their latest timestamp in its header. A batch is copied only if
+/// its header was wrong. A compressed batch that cannot be read is accepted as it is, unless every record needs a key.
+pub(crate) fn check_records(header: &Header, batch: Bytes, needs_keys: bool) -> Result<Bytes, BatchError> {
+    let max_timestamp = inflate_records(header.codec, batch.slice(HEADER_BYTES..))
+        .ok_or(BatchError::Invalid("it cannot be decompressed within 64 MiB"))
+        .and_then(|plain| record::verified_max_timestamp(header, &plain, needs_keys));
+    match max_timestamp {
+        Ok(max) if max != header.max_timestamp => Ok(batch::with_max_timestamp(&batch, max)),
+        Err(error) if needs_keys || header.codec == Codec::None => Err(error),
+        _ => Ok(batch),
+    }
+}
+
+/// Returns the metadata and the batch of an entry that keeps only the records at these sorted offset deltas, byte for byte.
+pub(super) fn retain(batch: &Bytes, publish_time: u64, kept: &[u32]) -> Option<Bytes> {
+    let header = Header::read_stored(batch).ok()?;
+    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..))?;
+    let thinned = batch::retain(batch, &plain, kept, |records| deflate_records(header.codec, records))?;
+    let mut out = BytesMut::new();
+    write_batch_metadata(publish_time, header.count, kept, &mut out);
+    out.put_slice(&thinned);
+    Some(out.freeze())
 }
 
 /// Metadata and payload of a batch as Pulsar's.
@@ -76,13 +96,20 @@ pub(super) fn to_pulsar(batch: &Bytes, publish_time: u64) -> (MessageMetadata, B
     let metadata = MessageMetadata { producer_name: PRODUCER.into(), publish_time, ..Default::default() };
     let converted = records_of_batch(batch).and_then(|records| {
         let mut plain = BytesMut::with_capacity(batch.len());
-        let messages =
-            records.iter().map(|record| (single(record), record.value.as_deref().unwrap_or_default()));
+        let offsets = Header::read_stored(batch).ok()?.count;
+        let mut left = records.iter().peekable();
+        let messages = (0..offsets).map(|delta| match left.next_if(|record| record.offset_delta == delta) {
+            Some(record) => (single(record), record.value.as_deref().unwrap_or_default()),
+            None => (SingleMessageMetadata { compacted_out: Some(true), ..Default::default() }, &[][..]),
+        });
+        let is_compacted = records.len() < offsets as usize;
+        let kept = records.iter().filter(|_| is_compacted).map(|record| record.offset_delta.cast_signed());
         magnetar_proto::pulsar::batch::encode(messages, &mut plain);
         let compression =
             if plain.len() > PLAIN_BYTES_MAX { CompressionType::Zstd } else { CompressionType::None };
         let metadata = MessageMetadata {
-            num_messages_in_batch: Some(records.len() as i32),
+            num_messages_in_batch: Some(offsets.cast_signed()),
+            compacted_batch_indexes: kept.collect(),
             compression: Some(compression as i32).filter(|_| compression != CompressionType::None),
             uncompressed_size: Some(u32::try_from(plain.len()).ok()?),
             ..metadata.clone()
@@ -101,13 +128,14 @@ pub(super) fn to_pulsar(batch: &Bytes, publish_time: u64) -> (MessageMetadata, B
 
 /// `None`: damaged, or too large in memory.
 fn records_of_batch(batch: &Bytes) -> Option<Vec<Record>> {
-    let (header, mut room) = (Header::read(batch).ok()?, 2 * INFLATED_BYTES_MAX);
+    let (header, mut room) = (Header::read_stored(batch).ok()?, 2 * INFLATED_BYTES_MAX);
     let within = |record: Result<Record, BatchError>| {
         let record = record.ok()?;
         room = room.checked_sub(size_of::<Record>() + size_of_val(&record.headers[..]))?;
         Some(record)
     };
-    record::read(&header, inflate_records(header.codec, batch.slice(HEADER_BYTES..))?).map(within).collect()
+    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..))?;
+    record::read_stored(&header, batch::record_count(batch), plain).map(within).collect()
 }
 
 fn single(record: &Record) -> SingleMessageMetadata {

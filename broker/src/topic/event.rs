@@ -8,14 +8,15 @@ use tokio::sync::mpsc;
 use super::compaction;
 use super::delivery::ReadDone;
 use super::subscription::{DeadLetter, Stored};
-use super::upkeep::Looked;
+use super::upkeep::{Looked, Reviewed};
 
-/// Bounded by what may be under way: two reads and one cursor write per subscription, one look at the oldest entry, two steps
+/// Bounded by what may be under way: two reads and one cursor write per subscription, one look at the oldest entry, one review, two steps
 /// of a compaction, a hundred dead letters per subscription.
 pub(super) enum Event {
     Read(Box<ReadDone>),
     Stored(Stored),
     Looked(Box<Looked>),
+    Reviewed(Box<Reviewed>),
     Compaction(Box<compaction::Event>),
     Departed(Box<DeadLetter>),
 }
@@ -53,6 +54,12 @@ impl From<Stored> for Event {
 impl From<Looked> for Event {
     fn from(looked: Looked) -> Event {
         Event::Looked(Box::new(looked))
+    }
+}
+
+impl From<Reviewed> for Event {
+    fn from(reviewed: Reviewed) -> Event {
+        Event::Reviewed(Box::new(reviewed))
     }
 }
 

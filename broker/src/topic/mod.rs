@@ -46,6 +46,7 @@ mod why;
 pub use client::{
     AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, Receipt, TakesRuns,
 };
+pub(crate) use compaction::{CURSOR as COMPACTION_CURSOR, Summary as CompactionSummary};
 pub use compaction::{CompactionState, CompactionStatus};
 pub(crate) use compression::inflate;
 pub(crate) use contents::{alone, as_single, open as open_entry};

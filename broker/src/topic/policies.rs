@@ -1,5 +1,7 @@
 //! Policies take effect, when a topic is opened and whenever they change.
 
+use std::time::Duration;
+
 use super::actor::Topic;
 use super::log::Log;
 use crate::managed_ledger::Retention;
@@ -9,7 +11,8 @@ impl Topic {
     /// Acts on these policies from now on.
     pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
         let base = &mut self.base;
-        let policies = if base.log.is_stored() { policies } else { of_passing(policies) };
+        let policies =
+            if base.log.is_stored() { with_timely_snapshots(policies) } else { of_passing(policies) };
         if base.policies == policies {
             return;
         }
@@ -46,6 +49,19 @@ impl Topic {
             groups.into_iter().filter(|_| self.base.log.is_stored()).map(|group| group.delivering);
         self.subscriptions.set_rate(policies.dispatch_rate, delivering.collect());
     }
+}
+
+/// Deduplication holds entries until its next snapshot, which must not keep them beyond a short retention.
+fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
+    const HELD_MAX: Duration = Duration::from_secs(20);
+    const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
+    let interval = policies.deduplication_snapshot.unwrap_or(DEFAULT_INTERVAL);
+    let is_short =
+        |limits: Retention| limits.size_bytes.is_some() || limits.time.is_some_and(|time| time < interval);
+    if policies.retention_limits().is_some_and(is_short) || policies.cleanup().compaction.is_some() {
+        policies.deduplication_snapshot = Some(interval.min(HELD_MAX));
+    }
+    policies
 }
 
 /// Those that mean something for a topic that stores nothing.

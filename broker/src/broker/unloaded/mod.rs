@@ -1,4 +1,4 @@
-//! Looks after the topics that this broker owns and does not hold: expiry, retention and quotas hold for them too, and their
+//! Looks after the topics that this broker owns and does not hold: expiry, retention, compaction and quotas hold for them too, and their
 //! backlogs are in the metrics.
 //!
 //! A topic that is not in memory changes only by time and by policies. So each is looked at once: when its bundle comes here,
@@ -76,6 +76,7 @@ pub(crate) async fn look_after(service: Arc<BrokerService>, stop: Signal) {
 struct Left {
     figures: Figures,
     at_rest: AtRest,
+    dirty_since_ms: Option<u64>,
 }
 
 struct Keeper {
@@ -201,7 +202,10 @@ async fn note(
     };
     let oldest_ms = left.as_ref().and_then(|left| left.at_rest.oldest_ms);
     let unused_ms = service.unloaded.unused_ms(topic).unwrap_or(now_ms);
-    let due = stored.due(policies, oldest_ms, unused_ms, now_ms);
+    let compaction_ms = stored.compaction_ms(policies, left.as_ref().and_then(|left| left.dirty_since_ms));
+    // A visit leaves a compaction that waits for more entries to reach the minimum lag, so it may be worth repeating soon.
+    let compaction_ms = compaction_ms.map(|at| at.max(now_ms + 1));
+    let due = stored.due(policies, oldest_ms, unused_ms, now_ms).earlier(compaction_ms);
     // Clients that lost their broker may be on their way, and are better served by a topic that was loaded for them.
     let back = later(now_ms, READERS_BACK);
     let due = match (&left, due) {

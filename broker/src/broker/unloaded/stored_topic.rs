@@ -6,9 +6,9 @@ use magnetar_common::metadata::Value;
 
 use super::figures::{Figures, SubscriptionFigures};
 use crate::cursor::{Cursor, CursorError, StoredCursor};
-use crate::managed_ledger::{MarkDelete, MlError, StoredLedgers};
+use crate::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
 use crate::policies::{Keeps, QuotaAction, TopicPolicies};
-use crate::topic::is_internal_cursor;
+use crate::topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor};
 
 /// Why a topic's records cannot be looked at.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +23,8 @@ pub(super) struct StoredTopic {
     ledgers: StoredLedgers,
     /// With their states, where the records have them.
     cursors: Vec<(String, Option<Cursor>)>,
-    /// When the subscription whose last consumer left first was used, in ms since 1970.
+    /// When the subscription whose last consumer left first was used, in ms since 1970. A cursor that does not say
+    /// counts as 0: a visit starts its clock.
     longest_unused_ms: Option<u64>,
 }
 
@@ -38,7 +39,7 @@ pub(super) enum Due {
 }
 
 impl Due {
-    fn earlier(self, at: Option<u64>) -> Due {
+    pub(super) fn earlier(self, at: Option<u64>) -> Due {
         match (self, at) {
             (Due::At(one), Some(other)) => Due::At(one.min(other)),
             (Due::Never, Some(at)) => Due::At(at),
@@ -52,7 +53,7 @@ impl StoredTopic {
         let ledgers = StoredLedgers::decode(name, &record.bytes)?;
         let state = |cursor: &StoredCursor| Ok((cursor.name.clone(), cursor.state(ledgers.list())?));
         let subscriptions = cursors.iter().filter(|cursor| !is_internal_cursor(&cursor.name));
-        let longest_unused_ms = subscriptions.filter_map(StoredCursor::unused_since_ms).min();
+        let longest_unused_ms = subscriptions.map(|cursor| cursor.unused_since_ms().unwrap_or(0)).min();
         let cursors = cursors.iter().map(state).collect::<Result<_, CursorError>>()?;
         Ok(StoredTopic { ledgers, cursors, longest_unused_ms })
     }
@@ -106,14 +107,7 @@ impl StoredTopic {
         if !self.is_clear() {
             return Due::Unknown;
         }
-        let slowest =
-            self.cursors.iter().filter_map(|(_, cursor)| Some(cursor.as_ref()?.mark_delete())).min();
-        let is_subscribed = self.slowest_subscription().is_some();
-        let trim = match (is_subscribed, slowest) {
-            // The compaction of a topic without subscriptions still holds its ledgers.
-            (false, Some(_)) => None,
-            _ => self.ledgers.next_trim(slowest, policies.retention, now_ms),
-        };
+        let trim = self.trim_ms(policies, now_ms);
         let oldest_ms = self.oldest_ms().map(|by_ledgers| oldest_ms.unwrap_or(0).max(by_ledgers));
         let expires =
             policies.expiry().zip(oldest_ms).map(|(age, since)| since.saturating_add(millis(age)) + 1);
@@ -122,8 +116,56 @@ impl StoredTopic {
         let evicts = quota.filter(|quota| backlog > quota.bytes).map(|_| now_ms);
         let unsubscribes = policies.subscription_expiry.zip(self.longest_unused_ms);
         let unsubscribes = unsubscribes.map(|(age, since)| since.saturating_add(millis(age)));
+        let unused_ms = self.ledgers.unused_since_ms().unwrap_or(unused_ms);
         let goes = self.goes_after(policies).map(|age| unused_ms.saturating_add(millis(age)));
         Due::Never.earlier(trim).earlier(expires).earlier(evicts).earlier(unsubscribes).earlier(goes)
+    }
+
+    /// When a ledger can be deleted, in ms since 1970. Single entries need no visit: they expire when the topic is loaded.
+    fn trim_ms(&self, policies: &TopicPolicies, now_ms: u64) -> Option<u64> {
+        let (list, cleanup, limits) = (self.ledgers.list(), policies.cleanup(), policies.retention_limits());
+        let holding = self.cursors.iter().filter(|(name, _)| {
+            name != COMPACTION_CURSOR || !(cleanup.expires_compacted && limits.is_some())
+        });
+        let slowest = holding.filter_map(|(_, cursor)| Some(cursor.as_ref()?.mark_delete())).min();
+        if self.compaction().is_none() && policies.compacts() && !cleanup.expires_compacted {
+            return None;
+        }
+        let last_may_go = self.slowest_subscription().is_some() || limits.is_some();
+        let log = self.ledgers.next_trim_of(slowest, policies.retention, last_may_go, now_ms);
+        let Some((mark, summary)) = self.compaction() else { return log };
+        let replaced = summary.replaces_log_at_ms.filter(|_| {
+            let slowest = slowest.map_or(mark, |slowest| slowest.min(mark));
+            self.ledgers.next_trim_of(Some(slowest), Retention::NONE, true, now_ms).is_some()
+        });
+        let (began_ms, closed_ms) = list.span(mark.ledger_id);
+        let expiring = limits
+            .and_then(|limits| limits.time)
+            .filter(|_| cleanup.expires_compacted && summary.bytes != Some(0));
+        let compacted = expiring.map(|time| closed_ms.unwrap_or(began_ms).saturating_add(millis(time)));
+        log.into_iter().chain(replaced).chain(compacted).min()
+    }
+
+    fn compaction(&self) -> Option<(MarkDelete, CompactionSummary)> {
+        let cursor = self.cursors.iter().find(|(name, _)| name == COMPACTION_CURSOR)?.1.as_ref()?;
+        Some((cursor.mark_delete(), CompactionSummary::of(cursor)))
+    }
+
+    /// When the topic is to be compacted, in ms since 1970. `dirty_since_ms` is the time of the first entry that waits for it, where
+    /// that is known better than by the times of ledgers.
+    pub(super) fn compaction_ms(&self, policies: &TopicPolicies, dirty_since_ms: Option<u64>) -> Option<u64> {
+        let list = self.ledgers.list();
+        let (mark, summary) = self.compaction().unwrap_or((list.earliest(), CompactionSummary::default()));
+        let mark = list.skip_expired(mark);
+        let (first, bytes, threshold) =
+            (list.next_after(mark), self.ledgers.bytes_after(mark), policies.compaction_threshold);
+        let Some(rules) = policies.cleanup().compaction else {
+            return threshold.filter(|threshold| bytes > *threshold).map(|_| 0);
+        };
+        let since_ms =
+            list.holds(first).then(|| list.span(first.ledger_id).0.max(dirty_since_ms.unwrap_or(0)));
+        let log = since_ms.map(|since_ms| summary.log_due_ms(&rules, threshold, since_ms, bytes));
+        log.into_iter().chain(summary.tombstone_due_ms(&rules)).min()
     }
 
     /// For how long the topic must not be used to be deleted. One that goes only without any message is looked at when it is

@@ -98,3 +98,23 @@ async fn what_nobody_subscribes_to_stays_and_what_was_not_closed_has_to_be_opene
     drop(ml);
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn retention_of_the_last_ledger_and_compaction_are_due_without_a_subscription() {
+    let cluster = Cluster::start().await;
+    topic(&cluster).await;
+    let mut ml = cluster.open(small_ledgers()).await;
+    ml.trim(None);
+    ml.close().await.expect("closed");
+    let (stored, now_ms) = (look(&cluster).await, cluster.env.clock.unix_ms());
+    let kept =
+        TopicPolicies { retention: Retention { time: Some(HOUR), size_bytes: None }, ..Default::default() };
+    assert!(matches!(stored.due(&kept, None, now_ms, now_ms), Due::At(at) if at > now_ms));
+
+    let threshold = |bytes| TopicPolicies { compaction_threshold: Some(bytes), ..Default::default() };
+    assert_eq!([1, 1 << 20].map(|bytes| stored.compaction_ms(&threshold(bytes), None)), [Some(0), None]);
+    let own = serde_json::json!({"kafka": {"configs": {"cleanup.policy": "compact", "max.compaction.lag.ms": "500"}}});
+    let lagged = TopicPolicies::new(&Default::default(), own.as_object().expect("an object"));
+    assert_eq!(stored.compaction_ms(&lagged, Some(now_ms)), Some(now_ms + 500));
+    cluster.stop().await;
+}

@@ -74,9 +74,10 @@ async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option
         return Err(LoadError::NotFound(topic.clone()));
     }
     let figures = Figures::of(&handle.stats().await?);
+    let dirty_since_ms = handle.dirty_since_ms().await?;
     if !service.topics.unload_unused(topic).await? {
         return Ok(None);
     }
     service.topics.ignore_departure(topic);
-    Ok(Some(Left { figures, at_rest }))
+    Ok(Some(Left { figures, at_rest, dirty_since_ms }))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use magnetar_proto::kafka::Code;
 use magnetar_proto::kafka::frame::Header;
@@ -16,6 +17,7 @@ use magnetar_proto::kafka::messages::list_offsets_response::{
 
 use super::context::{Context, Opened, Use};
 use super::refusal::{Refusal, TRY_AGAIN, told};
+use super::settings;
 use crate::broker::partitions::TOPICS_AT_A_TIME;
 
 /// In place of a time.
@@ -65,16 +67,14 @@ impl Context {
             .open(name, number, to, |opened| async move { Ok(opened.handle.index_reader().await?) })
             .await?;
         let bounds = reader.bounds().ok_or(TRY_AGAIN)?;
-        let since = match time {
+        let search = match time {
             LATEST => return Ok((bounds.end.cast_signed(), NONE)),
             EARLIEST | EARLIEST_LOCAL => return Ok((bounds.start.cast_signed(), NONE)),
-            LARGEST_TIME => reader.time_max_ms().await?,
-            0.. => time.unsigned_abs(),
+            LARGEST_TIME => reader.latest().boxed(),
+            0.. => reader.first_since(time.unsigned_abs()).boxed(),
             _ => return Ok((NONE, NONE)),
         };
-        let found = tokio::time::timeout(SEARCH_MAX, reader.first_since(since))
-            .await
-            .map_err(|_| Code::RequestTimedOut)??;
+        let found = tokio::time::timeout(SEARCH_MAX, search).await.map_err(|_| Code::RequestTimedOut)??;
         Ok(found.map_or((NONE, NONE), |(index, time)| (index.cast_signed(), time)))
     }
 
@@ -89,7 +89,7 @@ impl Context {
             for asked in topic.partitions {
                 let (name, partition_index) = (topic.name.as_str(), asked.partition_index);
                 let delete = self.open(name, partition_index, Use::Administer, |opened| {
-                    delete_before(opened, asked.offset)
+                    self.delete_before(opened, asked.offset)
                 });
                 // A client is sent on to the next leader by the code that it knows for that.
                 let start =
@@ -108,13 +108,18 @@ impl Context {
         }
         DeleteRecordsResponseData { topics, ..Default::default() }
     }
-}
 
-/// Gives the new start.
-async fn delete_before(opened: Opened, offset: i64) -> Result<i64, Refusal> {
-    let bounds = *opened.handle.index().await?.borrow();
-    let start = if offset == LATEST { Some(bounds.end) } else { u64::try_from(offset).ok() };
-    let start = start.filter(|start| *start <= bounds.end).ok_or(Code::OffsetOutOfRange)?;
-    opened.handle.delete_before(start).await?;
-    Ok(start.max(bounds.start).cast_signed())
+    /// Returns the new start offset.
+    async fn delete_before(&self, opened: Opened, offset: i64) -> Result<i64, Refusal> {
+        let (own, _) = self.policies_of(&opened.topic.whole()).await?;
+        if !settings::allows_deleting_records(&settings::stored(&own)) {
+            let reason = "records cannot be deleted while cleanup.policy is compact; add delete to it";
+            return Err(Refusal::new(Code::PolicyViolation, reason));
+        }
+        let bounds = *opened.handle.index().await?.borrow();
+        let start = if offset == LATEST { Some(bounds.end) } else { u64::try_from(offset).ok() };
+        let start = start.filter(|start| *start <= bounds.end).ok_or(Code::OffsetOutOfRange)?;
+        opened.handle.delete_before(start).await?;
+        Ok(start.max(bounds.start).cast_signed())
+    }
 }

@@ -211,15 +211,13 @@ impl Producing {
             );
             return Err(Refusal::new(Code::MessageTooLarge, reason));
         }
-        let header = batch::verify(&batch)?;
+        let header = batch::verify_checksum(&batch)?;
+        batch = conversion::check_records(&header, batch, needs_keys)?;
         if let Some((sequence, (first, _))) = header.sequence.zip(self.unbegun.get(&slot.key)) {
             if sequence.first > 0 && (Sequence { first: 0, ..sequence }) == *first {
                 return Err(Refusal::new(TRY_AGAIN, "the producer's first batch has to come first"));
             }
             self.unbegun.remove(&slot.key);
-        }
-        if needs_keys {
-            conversion::check_keys(&header, &batch)?;
         }
         if has_append_time {
             slot.append_time_ms = context.service.clock.unix_ms().cast_signed();

@@ -11,7 +11,8 @@ use magnetar_proto::pulsar::entry::split;
 use magnetar_proto::pulsar::stamp::Stamp;
 use prost::Message;
 
-use super::entry;
+use super::entry::{self, Stored};
+use super::summary::Summary;
 use crate::topic::delivery::parse;
 use crate::topic::error::TopicError;
 
@@ -27,6 +28,9 @@ struct Inner {
     password: Bytes,
     ledger: LedgerId,
     horizon: Position,
+    summary: Summary,
+    /// The entries up to here have expired, and are not read any more.
+    expired: Mutex<Option<Position>>,
     /// `None`: not opened yet, or to be opened anew after a failure.
     reader: Mutex<Option<Reader>>,
     /// The position after a read, and the entry that comes there; the latest at the back.
@@ -41,13 +45,33 @@ pub(crate) struct Last {
     pub batch_index: i32,
 }
 
+/// The part of a compacted ledger that retention has ended for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CompactedExpiry {
+    /// Its last entry, and the index that follows that entry if it has one.
+    pub(crate) last: Option<(Position, Option<u64>)>,
+    /// When the first remaining entry was stored, in ms since 1970.
+    pub(crate) next_ms: Option<u64>,
+    pub(crate) expired_bytes: u64,
+    /// The size of the whole ledger.
+    pub(crate) bytes: u64,
+}
+
 impl Compacted {
-    pub(crate) fn new(client: Client, password: Bytes, ledger: LedgerId, horizon: Position) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        password: Bytes,
+        ledger: LedgerId,
+        horizon: Position,
+        summary: Summary,
+    ) -> Self {
         Compacted(Arc::new(Inner {
             client,
             password,
             ledger,
             horizon,
+            summary,
+            expired: Mutex::default(),
             reader: Mutex::default(),
             ends: Mutex::default(),
         }))
@@ -62,6 +86,64 @@ impl Compacted {
         self.0.horizon
     }
 
+    pub(crate) fn summary(&self) -> Summary {
+        self.0.summary
+    }
+
+    pub(crate) fn expired(&self) -> Option<Position> {
+        *lock(&self.0.expired)
+    }
+
+    pub(super) fn expire(&self, last: Position) {
+        *lock(&self.0.expired) = Some(last);
+    }
+
+    /// Finds the entries that were stored before `before_ms`, or that at least `bytes_kept` follow.
+    pub(crate) async fn expiry(
+        &self,
+        before_ms: Option<u64>,
+        bytes_kept: Option<u64>,
+    ) -> Result<CompactedExpiry, TopicError> {
+        let find = async {
+            let reader = self.reader().await?;
+            let length_of = async |count: u64| match count.checked_sub(1) {
+                Some(last) => reader.length_at(EntryId(last)).await.inspect_err(|_| self.forget()),
+                None => Ok(0),
+            };
+            let mut count = match before_ms {
+                Some(before) => {
+                    self.partition_point(|position, bytes| parse(position, bytes).time_ms() < before).await?
+                }
+                None => 0,
+            };
+            if let Some(bytes) = bytes_kept {
+                // Invariant: the first `count` entries expire, and the first `high` do not all expire.
+                let mut high = reader.last_entry().map_or(0, |last| last.0 + 1) + 1;
+                while high - count > 1 {
+                    let middle = count + (high - count) / 2;
+                    if reader.length().saturating_sub(length_of(middle).await?) >= bytes {
+                        count = middle;
+                    } else {
+                        high = middle;
+                    }
+                }
+            }
+            let last = match count.checked_sub(1) {
+                Some(last) => self.read_entries(last, 1, 1).await?.pop(),
+                None => None,
+            };
+            let end_index = |bytes: &Bytes| Some(Stamp::of(bytes)?.index? + 1);
+            let next = self.read_entries(count, 1, 1).await?.pop();
+            Ok::<_, LedgerError>(CompactedExpiry {
+                last: last.map(|(position, bytes)| (position, end_index(&bytes))),
+                next_ms: next.map(|(position, bytes)| parse(position, bytes).time_ms()),
+                expired_bytes: length_of(count).await?,
+                bytes: reader.length(),
+            })
+        };
+        find.await.map_err(|error| TopicError::Persistence(error.to_string()))
+    }
+
     /// Messages in order from the first one at or after `from`, with the positions they have in the topic. Stops after
     /// `max_entries` or once `max_bytes` are exceeded; empty when none follows. Cancel-safe.
     pub(crate) async fn read(
@@ -70,6 +152,7 @@ impl Compacted {
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Vec<(Position, Bytes)>, LedgerError> {
+        let from = self.expired().map_or(from, |last| from.max(after(last)));
         let first = match self.continued(from) {
             Some(entry) => entry,
             None => self.first_at_or_after(from).await?,
@@ -90,12 +173,23 @@ impl Compacted {
     }
 
     /// The same from the `first`th entry on.
-    pub(super) async fn read_entries(
+    async fn read_entries(
         &self,
         first: u64,
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Vec<(Position, Bytes)>, LedgerError> {
+        let read = self.read_stored(first, max_entries, max_bytes).await?;
+        Ok(read.into_iter().map(|stored| (stored.position, stored.bytes)).collect())
+    }
+
+    /// Reads entries with all that is stored of them, the expired ones included.
+    pub(super) async fn read_stored(
+        &self,
+        first: u64,
+        max_entries: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<Stored>, LedgerError> {
         let reader = self.reader().await?;
         let Some(last) = reader.last_entry().filter(|last| first <= last.0) else { return Ok(Vec::new()) };
         let last = last.0.min(first.saturating_add(max_entries as u64 - 1));
@@ -103,16 +197,18 @@ impl Compacted {
         let read = read.inspect_err(|_| self.forget())?;
         let messages: Vec<_> =
             read.into_iter().map(|(id, stored)| self.decode(id, stored)).collect::<Result<_, _>>()?;
-        if let Some((end, _)) = messages.last() {
-            self.remember(after(*end), first + messages.len() as u64);
+        if let Some(end) = messages.last() {
+            self.remember(after(end.position), first + messages.len() as u64);
         }
         Ok(messages)
     }
 
     /// The first message published at or after `unix_ms`.
     pub(crate) async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
-        let is_before =
-            |position: Position, bytes: Bytes| parse(position, bytes).summary.publish_time < unix_ms;
+        let expired = self.expired();
+        let is_before = |position: Position, bytes: Bytes| {
+            Some(position) <= expired || parse(position, bytes).summary.publish_time < unix_ms
+        };
         let found = async {
             let first = self.partition_point(is_before).await?;
             self.read_entries(first, 1, 1).await
@@ -127,7 +223,8 @@ impl Compacted {
         let reader = self.reader().await.map_err(unreadable)?;
         let Some(entry) = reader.last_entry() else { return Ok(None) };
         let read = self.read_entries(entry.0, 1, 1).await.map_err(unreadable)?;
-        Ok(read.last().map(|(position, bytes)| Last { position: *position, batch_index: last_index(bytes) }))
+        let last = read.last().filter(|(position, _)| Some(*position) > self.expired());
+        Ok(last.map(|(position, bytes)| Last { position: *position, batch_index: last_index(bytes) }))
     }
 
     /// Number of the first entry at or after a position.
@@ -146,7 +243,7 @@ impl Compacted {
                 reader.read(EntryId(middle), EntryId(middle), 1).await.inspect_err(|_| self.forget())?;
             let (id, stored) =
                 read.into_iter().next().ok_or(LedgerError::NoSuchEntry(reader.id(), EntryId(middle)))?;
-            let (position, bytes) = self.decode(id, stored)?;
+            let Stored { position, bytes, .. } = self.decode(id, stored)?;
             match is_before(position, bytes) {
                 true => low = middle + 1,
                 false => high = middle,
@@ -155,7 +252,7 @@ impl Compacted {
         Ok(low)
     }
 
-    fn decode(&self, id: EntryId, stored: Bytes) -> Result<(Position, Bytes), LedgerError> {
+    fn decode(&self, id: EntryId, stored: Bytes) -> Result<Stored, LedgerError> {
         entry::decode(stored).map_err(|reason| LedgerError::Unreadable {
             ledger: self.0.ledger,
             entry: id,

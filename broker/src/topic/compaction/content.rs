@@ -35,6 +35,8 @@ pub(super) struct Chunk {
 pub(super) struct Batch {
     metadata: MessageMetadata,
     pub(super) messages: Vec<InBatch>,
+    /// The entry's own bytes, if it is Kafka's. The fields above are converted from them, which loses details.
+    kafka: Option<Bytes>,
 }
 
 pub(super) struct InBatch {
@@ -75,7 +77,21 @@ pub(super) fn look(headers_and_payload: &Bytes) -> Content {
     if metadata.num_messages_in_batch.is_none() {
         return Content::Single(single(&metadata, &payload));
     }
-    opened(metadata, &payload).map_or(Content::Opaque, Content::Batch)
+    let kafka =
+        entry::split(headers_and_payload).ok().filter(conversion::is_kafka).map(|parts| parts.payload);
+    opened(metadata, &payload, kafka).map_or(Content::Opaque, Content::Batch)
+}
+
+impl Content {
+    pub(super) fn has_tombstone(&self) -> bool {
+        match self {
+            Content::Marker | Content::Opaque => false,
+            Content::Single(single) => single.is_tombstone,
+            Content::Batch(batch) => {
+                batch.messages.iter().any(|message| !message.is_gone() && message.is_tombstone())
+            }
+        }
+    }
 }
 
 fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
@@ -97,7 +113,7 @@ fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
 }
 
 /// `None` for a batch that cannot be looked into.
-fn opened(metadata: MessageMetadata, payload: &Bytes) -> Option<Batch> {
+fn opened(metadata: MessageMetadata, payload: &Bytes, kafka: Option<Bytes>) -> Option<Batch> {
     let messages = messages(&metadata, payload)?;
     let is_kafka = metadata.producer_name == conversion::PRODUCER;
     let in_batch = |(mut metadata, payload): (SingleMessageMetadata, Bytes)| {
@@ -109,12 +125,15 @@ fn opened(metadata: MessageMetadata, payload: &Bytes) -> Option<Batch> {
         InBatch { metadata, payload, binary_key }
     };
     let messages = messages.into_iter().map(in_batch).collect();
-    Some(Batch { metadata, messages })
+    Some(Batch { metadata, messages, kafka })
 }
 
 impl Batch {
     /// The entry with the messages at these indexes only: the others keep their places, without content.
     pub(super) fn with_only(mut self, kept: &[u32]) -> Option<Bytes> {
+        if let Some(batch) = &self.kafka {
+            return conversion::retain(batch, self.metadata.publish_time, kept);
+        }
         let gone = || SingleMessageMetadata { compacted_out: Some(true), ..Default::default() };
         let messages = self.messages.iter().zip(0_u32..).map(|(message, index)| {
             match kept.binary_search(&index).is_ok() {

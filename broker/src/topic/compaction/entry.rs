@@ -1,26 +1,37 @@
 //! An entry of a compacted ledger: Pulsar's `RawMessage`, a message with the id that it has in the topic.
 //!
 //! ```text
-//! idSize u32 | MessageIdData | size u32 | headers and payload
+//! idSize u32 | MessageIdData | size u32 | headers and payload | compactedMs u64, optional
 //! ```
-//! Ascending by id.
+//! Entries ascend by id. Only an entry with a tombstone has the last field, which Pulsar does not read.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::MessageIdData;
 use prost::Message;
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Stored {
+    pub(super) position: Position,
+    /// The headers and the payload, behind our stamp if there is one.
+    pub(super) bytes: Bytes,
+    /// When the entry was first compacted, in ms since 1970.
+    pub(super) compacted_ms: Option<u64>,
+}
+
 /// Copies what it is given.
-pub(super) fn encode(position: Position, partition: Option<i32>, headers_and_payload: &[u8]) -> Bytes {
-    let id = id(position, partition);
+pub(super) fn encode(stored: &Stored, partition: Option<i32>) -> Bytes {
+    let (id, headers_and_payload) = (id(stored.position, partition), &stored.bytes);
     let id_len = id.encoded_len();
-    let mut out = BytesMut::with_capacity(2 * size_of::<u32>() + id_len + headers_and_payload.len());
+    let mut out =
+        BytesMut::with_capacity(2 * size_of::<u32>() + size_of::<u64>() + id_len + headers_and_payload.len());
     out.put_u32(id_len as u32);
     id.encode_raw(&mut out);
     out.put_u32(
         u32::try_from(headers_and_payload.len()).expect("bounded by the frame limit, far below 4 GiB"),
     );
     out.put_slice(headers_and_payload);
+    stored.compacted_ms.into_iter().for_each(|time| out.put_u64(time));
     out.freeze()
 }
 
@@ -42,11 +53,12 @@ pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
 }
 
 /// Headers and payload are a slice of the entry.
-pub(super) fn decode(mut entry: Bytes) -> Result<(Position, Bytes), String> {
+pub(super) fn decode(mut entry: Bytes) -> Result<Stored, String> {
     let id = take(&mut entry, "id")?;
     let id = MessageIdData::decode(id).map_err(|error| format!("a message's id: {error}"))?;
-    let headers_and_payload = take(&mut entry, "message")?;
-    Ok((Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id)), headers_and_payload))
+    let position = Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id));
+    let bytes = take(&mut entry, "message")?;
+    Ok(Stored { position, bytes, compacted_ms: entry.try_get_u64().ok() })
 }
 
 fn take(entry: &mut Bytes, what: &str) -> Result<Bytes, String> {
@@ -65,12 +77,13 @@ mod tests {
     #[test]
     fn an_entry_has_the_bytes_that_pulsar_writes() {
         let position = Position::new(LedgerId(300), EntryId(7));
-        let encoded = encode(position, None, b"\x0e\x01abc");
+        let stored = Stored { position, bytes: Bytes::from_static(b"\x0e\x01abc"), compacted_ms: None };
+        let encoded = encode(&stored, None);
         // ledgerId (field 1) 300, entryId (field 2) 7.
         assert_eq!(&encoded[..], b"\x00\x00\x00\x05\x08\xac\x02\x10\x07\x00\x00\x00\x05\x0e\x01abc");
-        assert_eq!(decode(encoded), Ok((position, Bytes::from_static(b"\x0e\x01abc"))));
-        let of_partition = encode(position, Some(3), b"x");
-        assert_eq!(decode(of_partition), Ok((position, Bytes::from_static(b"x"))));
+        assert_eq!(decode(encoded), Ok(stored.clone()));
+        let tombstone = Stored { compacted_ms: Some(5), ..stored };
+        assert_eq!(decode(encode(&tombstone, Some(3))), Ok(tombstone));
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! One compaction: reads the topic twice and writes what stays. Runs beside the topic's task and tells it how far it is.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,18 +11,20 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::compacted::Compacted;
 use super::content::look;
-use super::entry;
+use super::entry::{self, Stored};
+use super::input::Input;
 use super::newest::{Kept, Newest, TooManyKeys};
 use super::options::is_of_same_topic;
+use super::summary::Summary;
 use crate::managed_ledger::{MlError, MlReader};
+use crate::topic::conversion;
+use crate::topic::delivery::parse;
+use crate::topic::error::TopicError;
 use crate::topic::event::Events;
+use crate::topic::index::Locator;
+use crate::topic::upkeep::Ages;
 use magnetar_common::clock::SharedClock;
-use magnetar_proto::pulsar::entry::{EntryError, headers_and_payload};
-use magnetar_proto::pulsar::stamp::Stamp;
-
-/// Entries read at a time, and their bytes.
-const READ_ENTRIES: usize = 1_000;
-const READ_BYTES: usize = 4 << 20;
+use magnetar_proto::pulsar::entry::EntryError;
 
 /// Bytes written and not acknowledged: enough to keep the bookies busy.
 const WRITE_AHEAD_BYTES: usize = 4 << 20;
@@ -42,7 +44,7 @@ pub(super) enum What {
         ledger: LedgerId,
         go: oneshot::Sender<()>,
     },
-    Ended(Result<Finished, String>),
+    Ended(Result<Box<Finished>, String>),
 }
 
 /// What was done.
@@ -51,18 +53,21 @@ pub(super) struct Finished {
     pub(super) ledger: LedgerId,
     pub(super) horizon: Position,
     pub(super) removed: u64,
+    pub(super) summary: Summary,
     pub(super) took: Duration,
 }
 
 /// Why a compaction did not come to its end. Whatever it is, the topic is as it was.
 #[derive(Debug, thiserror::Error)]
-enum JobError {
+pub(super) enum JobError {
     #[error("read the topic: {0}")]
     Topic(#[from] MlError),
     #[error("{0}")]
     Ledger(#[from] LedgerError),
     #[error("{0}")]
     Keys(#[from] TooManyKeys),
+    #[error("find the index of an entry: {0}")]
+    Index(#[from] TopicError),
     #[error("an entry at {0} is damaged: {1}")]
     Entry(Position, EntryError),
     #[error("the topic ends at {0:?}, before {1}")]
@@ -81,8 +86,19 @@ pub(super) struct Job {
     pub(super) former: Option<Compacted>,
     /// The first position after what `former` stands for.
     pub(super) from: Position,
-    /// The new horizon, confirmed.
+    /// The new horizon, confirmed. If it lies before `from`, only `former` is rewritten.
     pub(super) to: Position,
+    /// The entries up to here have expired, and are left out.
+    pub(super) expired: Option<Position>,
+    /// How long a tombstone stays after its first compaction.
+    pub(super) tombstones_ms: u64,
+    /// See [`Summary::replaces_log_at_ms`].
+    pub(super) replaces_log_at_ms: Option<u64>,
+    /// `None`: the topic is not indexed.
+    pub(super) locator: Option<Locator>,
+    pub(super) ages: Ages,
+    /// When the job was made, in ms since 1970.
+    pub(super) now_ms: u64,
     pub(super) partition: Option<i32>,
     /// They tell whose ledger it is.
     pub(super) options: LedgerOptions,
@@ -100,7 +116,7 @@ impl Job {
     pub(super) async fn run(self) {
         let result = self.compact().await;
         let ledger = result.as_ref().ok().map(|done| done.ledger);
-        let told = self.tell(What::Ended(result.map_err(|error| error.to_string())));
+        let told = self.tell(What::Ended(result.map(Box::new).map_err(|error| error.to_string())));
         if let (Err(JobError::Closed), Some(ledger)) = (told, ledger) {
             self.discard(ledger).await;
         }
@@ -127,9 +143,9 @@ impl Job {
         let newest = self.find_newest().await?;
         let ledger = self.client.new_id().await?;
         match self.fill(ledger, &newest).await {
-            Ok(removed) => {
+            Ok((removed, summary)) => {
                 let took = self.clock.now().saturating_sub(began);
-                Ok(Finished { ledger, horizon: self.to, removed, took })
+                Ok(Finished { ledger, horizon: self.to, removed, summary, took })
             }
             Err(error) => {
                 self.discard(ledger).await;
@@ -140,14 +156,14 @@ impl Job {
 
     /// The ledger is recorded before it is made, so that no crash leaves one that is listed nowhere; and again after, so that an
     /// owner that was replaced in between learns of it while the ledger can still be given up.
-    async fn fill(&self, ledger: LedgerId, newest: &Newest) -> Result<u64, JobError> {
+    async fn fill(&self, ledger: LedgerId, newest: &Newest) -> Result<(u64, Summary), JobError> {
         self.record(ledger).await?;
         let created = self.client.create_as(ledger, self.options.clone()).await?;
         let mut writer = created.ok_or(JobError::IdTaken(ledger))?;
         self.record(ledger).await?;
-        let removed = self.write(newest, &mut writer).await?;
+        let written = self.write(newest, &mut writer).await?;
         writer.close().await?;
-        Ok(removed)
+        Ok(written)
     }
 
     async fn record(&self, ledger: LedgerId) -> Result<(), JobError> {
@@ -158,35 +174,64 @@ impl Job {
 
     async fn find_newest(&self) -> Result<Newest, JobError> {
         let mut newest = Newest::new(self.keys_bytes_max);
-        let mut log = Log::new(self);
-        while let Some(entries) = log.next().await? {
-            for (position, bytes) in entries {
-                newest.see(position, &look(&bytes))?;
+        newest.keeps_last = self.locator.is_some();
+        let mut input = Input::new(self);
+        while let Some(entries) = input.next().await? {
+            for stored in entries {
+                newest.keeps_tombstones =
+                    self.keeps_tombstones_of(stored.compacted_ms.unwrap_or(self.now_ms));
+                newest.see(stored.position, &look(&stored.bytes))?;
             }
         }
         Ok(newest)
     }
 
-    /// Answers how many messages were left out.
-    async fn write(&self, newest: &Newest, writer: &mut Writer) -> Result<u64, JobError> {
-        let mut removed = 0;
-        let mut log = Log::new(self);
-        while let Some(entries) = log.next().await? {
-            for (position, bytes) in entries {
-                let (kept, gone) = newest.keep(position, look(&bytes));
+    fn keeps_tombstones_of(&self, compacted_ms: u64) -> bool {
+        self.tombstones_ms > 0 && compacted_ms.saturating_add(self.tombstones_ms) > self.now_ms
+    }
+
+    /// Returns how many messages were left out, and the summary of what was written.
+    async fn write(&self, newest: &Newest, writer: &mut Writer) -> Result<(u64, Summary), JobError> {
+        let (mut removed, mut time_max_ms, mut tombstone_ms) = (0, 0, None);
+        // Readers get the ledger only when it is written, which is where the time of its new tombstones begins.
+        let written_ms = self.clock.unix_ms();
+        let mut input = Input::new(self);
+        while let Some(entries) = input.next().await? {
+            for Stored { position, bytes, compacted_ms } in entries {
+                let content = look(&bytes);
+                let had_tombstone = content.has_tombstone();
+                let (kept, gone) = newest.keep(position, content);
                 removed += gone;
-                let message = match kept {
+                let bytes = match kept {
                     Kept::Nothing => continue,
                     Kept::Whole => bytes,
                     Kept::Part(part) => [entry::stamp_of(&bytes), &part].concat().into(),
                 };
-                append(writer, entry::encode(position, self.partition, &message)).await?;
+                let is_dated = self.tombstones_ms > 0 && had_tombstone && look(&bytes).has_tombstone();
+                let compacted_ms = is_dated.then(|| compacted_ms.unwrap_or(written_ms));
+                let waiting = compacted_ms.filter(|time| self.keeps_tombstones_of(*time));
+                tombstone_ms = waiting.into_iter().chain(tombstone_ms).min();
+                if self.locator.is_some() {
+                    let records = conversion::records(&parse(position, bytes.clone())).unwrap_or_default();
+                    time_max_ms = records.iter().map(|record| record.timestamp).fold(time_max_ms, i64::max);
+                }
+                append(writer, entry::encode(&Stored { position, bytes, compacted_ms }, self.partition))
+                    .await?;
             }
         }
         while writer.last_add_confirmed() < writer.last_add_pushed() {
             confirm(writer).await?;
         }
-        Ok(removed)
+        let former = self.former.as_ref().and_then(|former| former.summary().end_index);
+        let summary = Summary {
+            written_ms: Some(written_ms),
+            bytes: Some(writer.length()),
+            end_index: input.located.map(|last| last.end_index).or(former),
+            time_max_ms: Some(time_max_ms.unsigned_abs()),
+            tombstone_ms,
+            replaces_log_at_ms: self.replaces_log_at_ms,
+        };
+        Ok((removed, summary))
     }
 }
 
@@ -232,53 +277,5 @@ async fn confirm(writer: &mut Writer) -> Result<(), LedgerError> {
     match writer.next().await {
         magnetar_ledger::Event::Confirmed { .. } => Ok(()),
         magnetar_ledger::Event::Failed(error) => Err(error),
-    }
-}
-
-/// Everything up to the new horizon: what the former compaction has left, then the topic.
-struct Log<'a> {
-    job: &'a Job,
-    former: Option<(&'a Compacted, u64)>,
-    from: Position,
-    last: Option<Position>,
-}
-
-impl<'a> Log<'a> {
-    fn new(job: &'a Job) -> Self {
-        let former = job.former.as_ref().map(|former| (former, 0));
-        Log { job, former, from: job.from, last: None }
-    }
-
-    /// The next entries as clients get them, but with our stamps; `None` at the end.
-    async fn next(&mut self) -> Result<Option<Vec<(Position, Bytes)>>, JobError> {
-        if self.job.stop.load(Ordering::Relaxed) {
-            return Err(JobError::Closed);
-        }
-        if let Some((former, first)) = &mut self.former {
-            let entries = former.read_entries(*first, READ_ENTRIES, READ_BYTES).await?;
-            *first += entries.len() as u64;
-            if !entries.is_empty() {
-                return Ok(Some(entries));
-            }
-            self.former = None;
-        }
-        if self.last == Some(self.job.to) {
-            return Ok(None);
-        }
-        let entries = self.job.topic.read(self.from, READ_ENTRIES, READ_BYTES, self.job.to).await?;
-        let Some((end, _)) = entries.last() else {
-            // Acting on a part of the topic would lose the rest.
-            return Err(JobError::Short(self.last, self.job.to));
-        };
-        self.last = Some(*end);
-        self.from = Position { entry_id: end.entry_id.next(), ..*end };
-        let plain = |(position, stored): (Position, Bytes)| match headers_and_payload(&stored) {
-            Ok(_) if Stamp::of(&stored).is_some_and(|stamp| stamp.time_max_ms.is_some()) => {
-                Ok((position, stored))
-            }
-            Ok(bytes) => Ok((position, bytes)),
-            Err(error) => Err(JobError::Entry(position, error)),
-        };
-        entries.into_iter().map(plain).collect::<Result<_, _>>().map(Some)
     }
 }

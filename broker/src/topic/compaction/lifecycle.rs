@@ -12,13 +12,19 @@ use super::compacted::Compacted;
 use super::job::{self, Event, Finished, Job, KEYS_BYTES_MAX, What};
 use super::options::options;
 use super::state::{CURSOR, Compaction, CompactionState, CompactionStatus, Running, Stage};
+use super::summary::Summary;
 use crate::cursor::{Cursor, CursorError, CursorStore};
-use crate::managed_ledger::MarkDelete;
+use crate::managed_ledger::{MarkDelete, parse_position};
 use crate::topic::actor::Topic;
+use crate::topic::delivery::after;
 use crate::topic::error::TopicError;
+use crate::topic::index::Locator;
 use crate::topic::request::Name;
 use crate::topic::stats::CompactionStats;
 use crate::topic::subscription::{Durability, take_up_cursor};
+
+/// A property of the topic: the position of the last compacted entry that has expired.
+const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
 
 impl Compaction {
     /// What must not be trimmed.
@@ -82,17 +88,34 @@ impl Topic {
     /// Takes over the cursor that an earlier owner left, with what it names.
     pub(crate) fn recover_compaction(&mut self, store: CursorStore, cursor: Cursor) {
         let (ledger, leftovers) = Compaction::named(&cursor);
-        let mark = cursor.mark_delete();
+        let (mark, summary) = (cursor.mark_delete(), Summary::of(&cursor));
         let mut compaction = Compaction::new(cursor, Durability::new(store, mark));
-        compaction.compacted = ledger.zip(mark.position()).map(|(id, at)| self.compacted_at(id, at));
+        compaction.compacted = ledger.zip(mark.position()).map(|(id, at)| self.compacted_at(id, at, summary));
         leftovers.iter().for_each(|ledger| self.delete_beside(*ledger));
         compaction.leftovers = leftovers;
         self.compaction = Some(Box::new(compaction));
     }
 
-    fn compacted_at(&self, ledger: LedgerId, horizon: Position) -> Compacted {
+    fn compacted_at(&self, ledger: LedgerId, horizon: Position, summary: Summary) -> Compacted {
         let client = self.base.env.managed_ledgers.ledgers.clone();
-        Compacted::new(client, self.base.env.config.password.clone(), ledger, horizon)
+        let compacted =
+            Compacted::new(client, self.base.env.config.password.clone(), ledger, horizon, summary);
+        let expired =
+            self.base.log.stored().ok().and_then(|ml| parse_position(ml.property(EXPIRED_PROPERTY)?));
+        expired.into_iter().for_each(|last| compacted.expire(last));
+        compacted
+    }
+
+    /// Hides the compacted entries up to this one, also in the ledger that is about to replace the present one.
+    pub(crate) fn expire_compacted(&mut self, last: Position) {
+        let (Some(compaction), Ok(ml)) = (self.compaction.as_deref(), self.base.log.stored_mut()) else {
+            return;
+        };
+        ml.note_property(EXPIRED_PROPERTY, Some(last.to_string()));
+        compaction.compacted.iter().for_each(|compacted| compacted.expire(last));
+        if let Some(Running { stage: Stage::Publishing { next, .. }, .. }) = &compaction.running {
+            next.expire(last);
+        }
     }
 
     /// What the records of this topic's compacted ledgers say, but for how far they go.
@@ -135,46 +158,78 @@ impl Topic {
         Ok(())
     }
 
-    /// Begins a compaction of everything that is durable now.
+    /// Begins a compaction of everything that is durable now and older than the minimum lag.
     pub(crate) async fn compact(&mut self) -> Result<(), TopicError> {
-        let Some(to) = self.base.log.stored()?.last_confirmed() else {
-            // Nothing is left that was not compacted.
-            if let Some(compaction) = self.compaction.as_deref_mut().filter(|found| found.running.is_none()) {
-                compaction.last = CompactionStatus::succeeded();
-            }
-            return Ok(());
-        };
-        let (reader, partition) = (self.base.log.stored()?.reader(), self.base.partition);
-        let env = self.base.env.clone();
-        let options = options(&env.config, &self.base.name, to, partition);
-        let events = self.base.events.clone();
-        self.ensure_compaction().await?;
-        let list = self.base.log.ledgers();
-        let Some(compaction) = self.compaction.as_deref_mut() else { return Err(TopicError::closed()) };
-        let from = list.next_after(compaction.horizon().map_or(list.earliest(), MarkDelete::after));
+        let log = self.base.by_age()?;
+        let lag_ms = self.base.policies.cleanup().compaction.map_or(0, |rules| rules.lag_ms_min);
+        let to = log.last_older(log.list.next_after(log.list.earliest()), lag_ms).await?;
+        if log.list.last_confirmed().is_some() {
+            self.ensure_compaction().await?;
+        }
+        let horizon = self.compacted().map(|compacted| compacted.horizon());
+        let Some(compaction) = self.compaction.as_deref_mut() else { return Ok(()) };
         if compaction.running.is_some() {
             return Err(TopicError::Exists("a compaction of the topic".into()));
         }
-        // The last entry may have been trimmed before the first compaction.
-        if from > to {
+        if to <= horizon {
             compaction.last = CompactionStatus::succeeded();
             return Ok(());
         }
+        self.compact_up_to(to).await
+    }
+
+    /// Begins a compaction of the log up to `to`, or with `None` a rewrite of the compacted ledger alone. None may be running.
+    pub(crate) async fn compact_up_to(&mut self, to: Option<Position>) -> Result<(), TopicError> {
+        let (cleanup, now_ms) = (self.base.policies.cleanup(), self.base.now_ms());
+        if cleanup.compaction.is_some() {
+            // A message that is compacted without an index can never get one.
+            self.index_now().await?;
+        }
+        self.ensure_compaction().await?;
+        if let (None, Some(index)) = (self.compacted(), &mut self.base.index) {
+            // A compacted ledger reaches back to index 0, and the start must not move back there.
+            index.move_start(self.base.log.stored_mut()?, None, Some(index.start()));
+        }
+        let (ml, former) = (self.base.log.stored()?, self.compacted());
+        let (list, horizon) = (ml.ledgers(), former.as_ref().map(Compacted::horizon));
+        let from = list.next_after(list.skip_expired(horizon.map_or(list.earliest(), MarkDelete::after)));
+        let new = to.filter(|to| from <= *to);
+        let Some(to) = new.or(horizon) else { return Ok(()) };
+        let replaced_ms = former.as_ref().and_then(|former| former.summary().replaces_log_at_ms);
+        let (tombstones_ms, replaces_log_at_ms) = match cleanup.compaction {
+            Some(rules) => {
+                // A compaction by Pulsar's rules has dropped tombstones that only the log still has.
+                let lacks_tombstones = list.first_position().is_some_and(|first| Some(first) <= horizon);
+                let at_ms = if lacks_tombstones { now_ms.saturating_add(rules.tombstones_ms) } else { 0 };
+                (rules.tombstones_ms, replaced_ms.or(Some(at_ms)))
+            }
+            None if new.is_none() => (u64::MAX, replaced_ms),
+            None => (0, None),
+        };
+        let env = self.base.env.clone();
+        let Some(compaction) = self.compaction.as_deref_mut() else { return Err(TopicError::closed()) };
+        assert!(compaction.running.is_none(), "a topic has one compaction at a time");
         compaction.next_serial += 1;
         let job = Job {
             serial: compaction.next_serial,
+            options: options(&env.config, &self.base.name, to, self.base.partition),
             client: env.managed_ledgers.ledgers,
             clock: env.environment.clock,
-            topic: reader,
-            former: compaction.compacted.clone(),
-            from,
+            topic: ml.reader(),
+            expired: former.as_ref().and_then(Compacted::expired),
+            former,
+            from: if new.is_some() { from } else { after(to) },
             to,
-            partition,
-            options,
+            tombstones_ms,
+            replaces_log_at_ms,
+            locator: Locator::new(ml),
+            ages: self.base.ages.clone(),
+            now_ms,
+            partition: self.base.partition,
             leftovers: compaction.leftovers.clone(),
             slots: env.compactions,
             keys_bytes_max: KEYS_BYTES_MAX,
-            events,
+            events: self.base.events.clone(),
             stop: Arc::default(),
         };
         let (serial, stop) = (job.serial, Arc::clone(&job.stop));
@@ -193,23 +248,24 @@ impl Topic {
         match what {
             What::Began { ledger, go } => {
                 compaction.leftovers = vec![ledger];
-                let version = compaction.name(compaction.compacted.as_ref().map(Compacted::ledger), now);
+                let version = compaction.name(compaction.compacted.clone(), now);
                 compaction.at(Stage::Recording { version, go });
             }
-            What::Ended(Ok(done)) => self.publish_compacted(done, now),
+            What::Ended(Ok(done)) => self.publish_compacted(*done, now),
             What::Ended(Err(error)) => {
                 tracing::warn!(topic = %self.base.name, error, "compaction failed; the topic is as it was");
                 compaction.running = None;
                 self.upkeep.retry_compaction(&self.base);
                 compaction.counts.last_compaction_failed_timestamp = now_ms;
                 compaction.last = CompactionStatus { status: CompactionState::Error, last_error: error };
+                self.on_compaction_failed();
             }
         }
     }
 
     /// Has the cursor name the new ledger, and the former one as a leftover.
     fn publish_compacted(&mut self, done: Finished, now: Duration) {
-        let next = self.compacted_at(done.ledger, done.horizon);
+        let next = self.compacted_at(done.ledger, done.horizon, done.summary);
         let list = self.base.log.ledgers();
         let Some(compaction) = self.compaction.as_deref_mut() else { return };
         compaction.cursor.ack_cumulative(done.horizon, None, list);
@@ -221,7 +277,7 @@ impl Topic {
         compaction.leftovers = compaction.compacted.iter().map(Compacted::ledger).collect();
         compaction.counts.last_compaction_removed_event_count = done.removed;
         compaction.counts.last_compaction_duration_time_in_mills = done.took.as_millis() as u64;
-        let version = compaction.name(Some(done.ledger), now);
+        let version = compaction.name(Some(next.clone()), now);
         compaction.at(Stage::Publishing { version, next });
     }
 
@@ -245,6 +301,7 @@ impl Topic {
                     self.delete_beside(former.ledger());
                 }
                 self.subscriptions.wake();
+                self.on_compacted();
             }
             waiting => running.stage = waiting,
         }
@@ -261,12 +318,11 @@ impl Topic {
                 now,
             );
         }
-        let Some(threshold) = self.base.policies.compaction_threshold else { return };
-        if !self.upkeep.takes_compaction(now) {
+        if !self.base.policies.compacts() || !self.upkeep.takes_compaction(now) {
             return;
         }
         let begun = match Box::pin(self.ensure_compaction()).await {
-            Ok(()) if self.has_to_compact(threshold) => Box::pin(self.compact()).await,
+            Ok(()) if self.exceeds_threshold() => Box::pin(self.compact()).await,
             Ok(()) => Ok(()),
             Err(error) => Err(error),
         };
@@ -276,7 +332,14 @@ impl Topic {
         }
     }
 
-    fn has_to_compact(&self, threshold: u64) -> bool {
+    /// A topic with Kafka's rules is not compacted from here: those rules include the threshold.
+    fn exceeds_threshold(&self) -> bool {
+        let policies = &self.base.policies;
+        let Some(threshold) =
+            policies.compaction_threshold.filter(|_| policies.cleanup().compaction.is_none())
+        else {
+            return false;
+        };
         let idle = self.compaction.as_ref().filter(|compaction| compaction.running.is_none());
         let ml = self.base.log.stored();
         idle.zip(ml.ok())
@@ -290,8 +353,8 @@ impl Topic {
     /// Ends compaction, as deleting Pulsar's subscription of that name does: readers get the log as it is, and it is held no
     /// longer. `NotAllowed` while a policy asks for compaction.
     pub(crate) async fn end_compaction(&mut self) -> Result<(), TopicError> {
-        if self.base.policies.compaction_threshold.is_some() {
-            let reason = "the compaction threshold asks for it; remove that policy first";
+        if self.base.policies.compacts() {
+            let reason = "the compaction threshold or cleanup.policy asks for it; remove that policy first";
             return Err(TopicError::NotAllowed(reason.into()));
         }
         self.forget_compacted().await?;
@@ -301,6 +364,7 @@ impl Topic {
         };
         compaction.delete(&self.base.env.managed_ledgers.ledgers, &of).await?;
         self.compaction = None;
+        self.base.log.stored_mut()?.note_property(EXPIRED_PROPERTY, None);
         self.base.due.trim = true;
         Ok(())
     }
@@ -319,6 +383,7 @@ impl Topic {
         compaction.durability.persist_now(&compaction.cursor).await?;
         let leftovers = compaction.leftovers.clone();
         leftovers.into_iter().for_each(|ledger| self.delete_beside(ledger));
+        self.on_compacted();
         Ok(())
     }
 }

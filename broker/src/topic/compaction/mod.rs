@@ -4,6 +4,8 @@
 //! it. It must never know of consumers: they get a [`Compacted`] to read from. The ledger's form, the name of the cursor
 //! and the property that names the ledger are Pulsar's, so either system goes on with what the other has compacted.
 //!
+//! With Kafka's `cleanup.policy=compact` the ledger also keeps tombstones for a time, and replaces the log for all readers.
+//!
 //! ```text
 //! cursor `__compaction`: mark-delete = horizon, `CompactedTopicLedger` = what stands for everything up to there
 //!
@@ -15,6 +17,7 @@
 mod compacted;
 mod content;
 mod entry;
+mod input;
 mod job;
 mod lifecycle;
 #[cfg(test)]
@@ -22,8 +25,10 @@ mod model_tests;
 mod newest;
 mod options;
 mod state;
+mod summary;
 
-pub(crate) use compacted::{Compacted, left_of};
+pub(crate) use compacted::{Compacted, CompactedExpiry, left_of};
 pub(crate) use job::Event;
 pub(crate) use state::{CURSOR, Compaction};
 pub use state::{CompactionState, CompactionStatus};
+pub(crate) use summary::Summary;

@@ -48,12 +48,26 @@ pub(super) struct Newest {
     bytes: usize,
     bytes_max: usize,
     opaque_seen: bool,
+    /// The tombstones of the entries that are seen next stay like values.
+    pub(super) keeps_tombstones: bool,
+    /// The last message stays whatever it is. Some of Kafka's clients never get past the end of a topic that ends in no record.
+    pub(super) keeps_last: bool,
+    last: Option<Place>,
 }
 
 impl Newest {
     /// Keeps to `bytes_max` for keys.
     pub(super) fn new(bytes_max: usize) -> Self {
-        Newest { places: HashMap::new(), unfinished: HashSet::new(), bytes: 0, bytes_max, opaque_seen: false }
+        Newest {
+            places: HashMap::new(),
+            unfinished: HashSet::new(),
+            bytes: 0,
+            bytes_max,
+            opaque_seen: false,
+            keeps_tombstones: false,
+            keeps_last: false,
+            last: None,
+        }
     }
 
     /// The first reading: every entry once, in order.
@@ -64,6 +78,7 @@ impl Newest {
             Content::Single(single) => self.see_single(position, single)?,
             Content::Batch(batch) => {
                 for (message, index) in batch.messages.iter().zip(0..).filter(|(m, _)| !m.is_gone()) {
+                    self.last = Some(Place::InBatch(position, index));
                     if let Some(key) = message.key() {
                         self.message(key, message.is_tombstone(), Place::InBatch(position, index))?;
                     }
@@ -74,6 +89,7 @@ impl Newest {
     }
 
     fn see_single(&mut self, position: Position, single: &Single) -> Result<(), TooManyKeys> {
+        self.last = Some(Place::Entry(position)).filter(|_| single.chunk.is_none());
         let Some(key) = single.key.as_deref() else { return Ok(()) };
         match &single.chunk {
             None => self.message(key, single.is_tombstone, Place::Entry(position)),
@@ -94,7 +110,7 @@ impl Newest {
     }
 
     fn message(&mut self, key: &str, is_tombstone: bool, place: Place) -> Result<(), TooManyKeys> {
-        if !is_tombstone || self.opaque_seen {
+        if !is_tombstone || self.opaque_seen || self.keeps_tombstones {
             return self.put(key, place);
         }
         if let Some(former) = self.places.remove(key.as_bytes()) {
@@ -138,7 +154,14 @@ impl Newest {
         }
     }
 
+    fn is_kept_as_last(&self, place: &Place) -> bool {
+        self.keeps_last && self.last.as_ref() == Some(place)
+    }
+
     fn keeps_single(&self, position: Position, single: &Single) -> bool {
+        if self.is_kept_as_last(&Place::Entry(position)) {
+            return true;
+        }
         let Some(key) = single.key.as_deref() else { return false };
         let newest = self.places.get(key.as_bytes());
         match &single.chunk {
@@ -157,6 +180,7 @@ impl Newest {
             let place = Place::InBatch(position, index);
             match message.key().and_then(|key| self.places.get(key.as_bytes())) {
                 Some(newest) if *newest == place => kept.push(index),
+                _ if self.is_kept_as_last(&place) => kept.push(index),
                 _ => gone += 1,
             }
         }

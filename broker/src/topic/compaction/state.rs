@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto::ids::LedgerId;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
@@ -120,10 +120,11 @@ impl Compaction {
     }
 
     /// Has the cursor name these; answers the version that says so.
-    pub(super) fn name(&mut self, compacted: Option<LedgerId>, now: std::time::Duration) -> u64 {
+    pub(super) fn name(&mut self, compacted: Option<Compacted>, now: std::time::Duration) -> u64 {
         let leftovers = self.leftovers.iter().map(|id| (format!("{LEFTOVER}{id}"), id.to_wire()));
-        let compacted = compacted.map(|id| (COMPACTED.to_owned(), id.to_wire()));
-        self.cursor.set_properties(compacted.into_iter().chain(leftovers).collect());
+        let summary = compacted.iter().flat_map(|compacted| compacted.summary().properties());
+        let named = compacted.iter().map(|compacted| (COMPACTED.to_owned(), compacted.ledger().to_wire()));
+        self.cursor.set_properties(named.chain(summary).chain(leftovers).collect());
         self.durability.changed_now(now)
     }
 
@@ -131,10 +132,5 @@ impl Compaction {
         if let Some(running) = &mut self.running {
             running.stage = stage;
         }
-    }
-
-    /// Where the compaction stands; `None` before the first one.
-    pub(super) fn horizon(&self) -> Option<Position> {
-        self.compacted.as_ref().map(Compacted::horizon)
     }
 }

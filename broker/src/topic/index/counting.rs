@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::idempotence::Producers;
 use super::stretch::{READ_BYTES, READ_ENTRIES, Stretch};
-use super::{Bounds, Index};
+use super::{Bounds, Index, Locator, saved};
 use crate::managed_ledger::{Indexes, ManagedLedger, MlError};
 use crate::topic::actor::Topic;
 use crate::topic::base::Base;
@@ -65,6 +65,16 @@ impl Handle {
 }
 
 impl Topic {
+    /// Indexes the topic unless it is indexed, and keeps the topic waiting while it counts.
+    pub(crate) async fn index_now(&mut self) -> Result<(), TopicError> {
+        if self.base.index.is_some() {
+            return Ok(());
+        }
+        let busy = |_| TopicError::NotReady("its stored messages are being counted; try again".into());
+        let _turn = Arc::clone(&self.counting).try_lock_owned().map_err(busy)?;
+        self.begin_index(Counted::new(), true).await.map(drop)
+    }
+
     /// Closes the ledger in use, so that none is stamped in part. Gives what is still to be counted, if that is much.
     async fn begin_index(
         &mut self,
@@ -97,9 +107,12 @@ impl Topic {
         }
         // What it has is without indexes.
         self.base.cache.clear();
+        self.upkeep.on_indexed(&self.base);
         let index = self.take_up_index()?;
         index.producers = Some(Producers::default());
-        Ok(Ok(index.bounds.subscribe()))
+        let bounds = index.bounds.subscribe();
+        self.skip_expired_indexes().await?;
+        Ok(Ok(bounds))
     }
 
     /// Of a topic that is opened: finds the indexes of the ledgers that were recovered, or that another system has written.
@@ -119,6 +132,17 @@ impl Topic {
             record(ml, &found).await?;
         }
         self.take_up_index().map(drop)
+    }
+
+    /// Entries that expired before the topic was indexed are counted, and are not read.
+    async fn skip_expired_indexes(&mut self) -> Result<(), TopicError> {
+        let ml = self.base.log.stored_mut()?;
+        let (Some(last), Some(locator)) = (ml.ledgers().expired(), Locator::new(ml)) else { return Ok(()) };
+        let end_index = locator.locate(last, None).await?.end_index;
+        self.base.index.iter_mut().for_each(|index| index.move_start(ml, Some(end_index), None));
+        let is_compacted = self.compacted().is_some();
+        self.base.index.iter_mut().for_each(|index| index.settle(self.base.log.ledgers(), is_compacted));
+        Ok(())
     }
 
     fn take_up_index(&mut self) -> Result<&mut Index, TopicError> {
@@ -154,10 +178,15 @@ impl Base {
         let Some(index) = self.index.as_mut().filter(|index| index.producers.is_none()) else {
             return Ok(());
         };
-        let (ml, mut producers) = (self.log.stored_mut()?, Producers::default());
+        let ml = self.log.stored_mut()?;
+        let first =
+            ml.ledgers().iter().find_map(|(_, info)| info.indexes).map_or(index.end, |indexes| indexes.first);
+        // A broker that does not know the saved producers may have deleted batches that followed them.
+        let (saved_at, mut producers) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
         index.snapshot_at = newest_snapshot(Stretch::at(ml, u64::MAX)).await?;
         if let Some(at) = index.snapshot_at {
-            index.since_snapshot = replay(behind(ml, at), at, &mut producers).await?;
+            let from = if at >= first { at } else { saved_at };
+            index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;
         }
         index.producers = Some(producers);
         Ok(())

@@ -13,6 +13,9 @@ const BATCHES_KEPT: usize = 5;
 const PRODUCERS_MAX: usize = 4_096;
 const PRODUCER_BYTES_MAX: usize = 160;
 
+/// So many are saved in the topic's record, where they take a few KiB.
+const SAVED_MAX: usize = 128;
+
 const FORGOTTEN_AFTER_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Why a batch of an idempotent producer is not stored.
@@ -102,6 +105,18 @@ impl Producers {
         self.encode_to_vec().into()
     }
 
+    /// Returns the producers that wrote last, without their batches from `end` on: those may never become durable.
+    pub(super) fn most_recent(&self, end: u64, now_ms: u64) -> Producers {
+        let durable = |(id, producer): (&i64, &Producer)| {
+            let batches = Vec::from_iter(producer.batches.iter().copied().filter(|batch| batch.index < end));
+            let is_known = now_ms.saturating_sub(producer.last_ms) < FORGOTTEN_AFTER_MS;
+            Some((batches.last().filter(|_| is_known)?.index, *id, Producer { batches, ..*producer }))
+        };
+        let mut all = Vec::from_iter(self.by_id.iter().filter_map(durable));
+        all.sort_unstable_by_key(|(last_index, ..)| std::cmp::Reverse(*last_index));
+        Producers { by_id: all.into_iter().take(SAVED_MAX).map(|(_, id, producer)| (id, producer)).collect() }
+    }
+
     /// Of a snapshot.
     pub(super) fn bytes_max(&self) -> usize {
         self.by_id.len() * PRODUCER_BYTES_MAX
@@ -148,6 +163,15 @@ mod tests {
         for (header, expected) in cases {
             assert_eq!(producers.check(&header), expected, "{:?}", header.sequence);
         }
+    }
+
+    #[test]
+    fn a_batch_that_is_not_durable_is_not_saved_as_stored() {
+        let mut producers = Producers::default();
+        producers.note(&batch(1, 0, 0), 10, 0);
+        producers.note(&batch(1, 0, 2), 12, 0);
+        let saved = producers.most_recent(12, 0);
+        assert_eq!([0, 2].map(|first| saved.check(&batch(1, 0, first))), [Ok(Some(10)), Ok(None)]);
     }
 
     #[test]

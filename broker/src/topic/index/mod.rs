@@ -5,7 +5,10 @@
 
 mod counting;
 mod idempotence;
+mod locator;
 mod reader;
+mod saved;
+mod search;
 mod stretch;
 
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use tokio::sync::watch;
 
 use idempotence::Producers;
 pub use idempotence::SequenceError;
+pub(crate) use locator::{Located, Locator};
 pub(crate) use reader::{IndexReader, Read};
 
 use super::conversion;
@@ -30,6 +34,12 @@ use crate::managed_ledger::{AppendRefused, Indexes, LedgerList, ManagedLedger};
 
 /// Messages below this index are not read any more.
 const START_PROPERTY: &str = "magnetar.start-index";
+
+/// Messages below this index are not read from the log: they have expired, or the compacted ledger stands for them.
+const LOG_START_PROPERTY: &str = "magnetar.log-start-index";
+
+/// From this index on, the latest time in a stamp was checked against the records.
+const EXACT_TIMES_PROPERTY: &str = "magnetar.exact-times-index";
 
 /// What the next owner reads to know the producers: so many entries, or bytes, behind a snapshot.
 const SNAPSHOT_ENTRIES: usize = 1_000;
@@ -51,6 +61,9 @@ pub(super) struct Index {
     /// Runs ahead of `bounds` until the current event is over.
     end: u64,
     deleted_before: u64,
+    log_start: u64,
+    exact_times_from: u64,
+    has_noted_exact_times: bool,
     /// Includes what is not durable yet: the topic ends if that fails. `None` until the first producer comes.
     producers: Option<Producers>,
     /// First index of the entry with the newest snapshot, and the entries and bytes from there on.
@@ -64,10 +77,15 @@ pub(super) struct Index {
 impl Index {
     /// Of an indexed log with nothing in flight.
     fn new(ml: &ManagedLedger, outgoing: Counter) -> Self {
+        let end = ml.ledgers().next_index().expect("the log is indexed");
+        let property = |key| ml.property(key).and_then(|text| text.parse().ok());
         Index {
             bounds: watch::Sender::default(),
-            end: ml.ledgers().next_index().expect("the log is indexed"),
-            deleted_before: ml.property(START_PROPERTY).and_then(|text| text.parse().ok()).unwrap_or(0),
+            end,
+            deleted_before: property(START_PROPERTY).unwrap_or(0),
+            log_start: property(LOG_START_PROPERTY).unwrap_or(0),
+            exact_times_from: property(EXACT_TIMES_PROPERTY).unwrap_or(end),
+            has_noted_exact_times: false,
             producers: None,
             snapshot_at: None,
             since_snapshot: (0, 0),
@@ -78,6 +96,28 @@ impl Index {
 
     pub(super) fn readers(&self) -> usize {
         Arc::strong_count(&self.readers) - 1
+    }
+
+    pub(super) fn start(&self) -> u64 {
+        self.bounds.borrow().start
+    }
+
+    pub(super) fn log_start(&self) -> u64 {
+        self.log_start
+    }
+
+    /// Moves on the first index that is read from the log, and the first that is read at all. Neither moves back.
+    pub(super) fn move_start(&mut self, ml: &mut ManagedLedger, log_start: Option<u64>, start: Option<u64>) {
+        let moves = [
+            (LOG_START_PROPERTY, &mut self.log_start, log_start),
+            (START_PROPERTY, &mut self.deleted_before, start),
+        ];
+        for (property, known, index) in moves {
+            if let Some(index) = index.filter(|index| index > known) {
+                *known = index;
+                ml.note_property(property, Some(index.to_string()));
+            }
+        }
     }
 
     pub(super) fn messages_out(&self) -> u64 {
@@ -98,6 +138,9 @@ impl Index {
         batch: Option<&Header>,
         now_ms: u64,
     ) -> Result<(Position, u64), AppendRefused> {
+        if !std::mem::replace(&mut self.has_noted_exact_times, true) {
+            ml.note_property_lazily(EXACT_TIMES_PROPERTY, self.exact_times_from.to_string());
+        }
         let producers = self.producers.as_mut().expect("read before a producer is let in");
         let (messages, (entries, bytes)) = (summary.num_messages, self.since_snapshot);
         let is_due = match self.snapshot_at {
@@ -126,9 +169,7 @@ impl Index {
             prefix.freeze()
         };
         let (body, time_ms) = match batch {
-            Some(header) => {
-                (entry.clone(), header.max_timestamp.max(header.base_timestamp).max(0).unsigned_abs())
-            }
+            Some(header) => (entry.clone(), header.max_timestamp.max(0).unsigned_abs()),
             // With a checksum, and without a stamp of the producer's making, it cannot be taken for Kafka's.
             None => (
                 with_checksum(headers_and_payload(entry).unwrap_or_else(|_| entry.clone())),
@@ -155,7 +196,8 @@ impl Index {
     /// After each batch of events: wakes the readers if there is news. What was compacted reaches back to the beginning.
     pub(super) fn settle(&mut self, list: &LedgerList, is_compacted: bool) {
         let stored = list.iter().find_map(|(_, info)| info.indexes).map_or(self.end, |indexes| indexes.first);
-        let start = if is_compacted { 0 } else { stored }.max(self.deleted_before).min(self.end);
+        let start =
+            if is_compacted { 0 } else { stored.max(self.log_start) }.max(self.deleted_before).min(self.end);
         let now = Bounds { start, end: self.end };
         self.bounds.send_if_modified(|known| std::mem::replace(known, now) != now);
     }

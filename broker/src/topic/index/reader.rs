@@ -7,18 +7,14 @@ use futures::FutureExt;
 use magnetar_proto::ids::Position;
 use tokio::sync::watch;
 
-use super::stretch::{Point, READ_BYTES, READ_ENTRIES, Stretch};
+use super::stretch::{Point, READ_ENTRIES, Stretch};
 use super::{Bounds, Index, START_PROPERTY};
 use crate::managed_ledger::Indexes;
 use crate::topic::actor::Topic;
 use crate::topic::compaction::Compacted;
-use crate::topic::conversion;
 use crate::topic::delivery::{Entry, parse};
 use crate::topic::error::TopicError;
 use crate::topic::handle::Handle;
-
-/// Of a search by time, which mostly ends in its first entry.
-const FIRST_READ_BYTES: usize = 16 << 10;
 
 /// Keeps its topic in memory, and the newest entries in the cache.
 pub(crate) struct IndexReader {
@@ -109,7 +105,7 @@ impl IndexReader {
         self.read_as(from, bytes_max, true).await
     }
 
-    async fn read_as(
+    pub(super) async fn read_as(
         &mut self,
         mut from: u64,
         bytes_max: usize,
@@ -168,48 +164,6 @@ impl IndexReader {
         self.recent = [point].into_iter().chain(entries.iter().map(Point::after)).collect();
         Ok(entries)
     }
-
-    /// The latest time of any message that is stored, in ms since 1970.
-    pub(crate) async fn time_max_ms(&self) -> Result<u64, TopicError> {
-        let times = |topic: &mut Topic| {
-            Ok(topic.base.log.ledgers().iter().filter_map(|(_, info)| Some(info.indexes?.time_max_ms)).max())
-        };
-        Ok(self.topic.look(times).await?.unwrap_or(0))
-    }
-
-    /// Index and time of the first message that is of this time or later. Times are the producers', and in no order. Cancel-safe.
-    pub(crate) async fn first_since(&mut self, unix_ms: u64) -> Result<Option<(u64, i64)>, TopicError> {
-        let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
-        let (log_start, ledger) = self.topic.look(move |topic| topic.ledger_since(unix_ms)).await?;
-        let mut from = match ledger {
-            Some((stretch, indexes)) if indexes.is_stamped => {
-                stretch.search(|stamp| stamp.time_max_ms >= Some(unix_ms)).await?.index
-            }
-            Some((_, indexes)) => indexes.first,
-            None => end,
-        };
-        // If all of the log is later, so may be some of what was compacted before it.
-        from = if from <= log_start { start } else { from.max(start) };
-        let mut bytes_max = FIRST_READ_BYTES;
-        while from < end {
-            let Read::Entries(entries) = self.read_as(from, bytes_max, false).await? else { break };
-            for entry in entries {
-                let records = conversion::records(&entry).unwrap_or_default();
-                let mut times = records
-                    .iter()
-                    .map(|record| (entry.index + u64::from(record.offset_delta), record.timestamp));
-                if let Some(found) =
-                    times.find(|(index, time)| *index >= start && *time >= unix_ms.cast_signed())
-                {
-                    return Ok(Some(found));
-                }
-                from = entry.end_index();
-                tokio::task::consume_budget().await;
-            }
-            bytes_max = READ_BYTES;
-        }
-        Ok(None)
-    }
 }
 
 /// Messages and bytes.
@@ -219,15 +173,19 @@ fn totals(entries: &[Entry]) -> (u64, usize) {
 }
 
 impl Topic {
-    fn index(&mut self) -> Result<&mut Index, TopicError> {
+    pub(super) fn index(&mut self) -> Result<&mut Index, TopicError> {
         self.base.index.as_deref_mut().ok_or_else(TopicError::closed)
     }
 
     /// The index at which the log goes on, at or after this one.
-    fn log_from(&mut self, index: u64) -> Result<u64, TopicError> {
-        let end = self.index()?.end;
-        let mut firsts = self.base.log.ledgers().iter().filter_map(|(_, info)| Some(info.indexes?.first));
-        Ok(firsts.find(|first| *first >= index).unwrap_or(end).min(end))
+    pub(super) fn log_from(&mut self, index: u64) -> Result<u64, TopicError> {
+        let Index { end, log_start, .. } = *self.index()?;
+        let index = index.max(log_start);
+        let mut ledgers = self.base.log.ledgers().iter().filter_map(|(_, info)| info.indexes);
+        Ok(ledgers
+            .find(|indexes| indexes.end > index)
+            .map_or(end, |indexes| indexes.first.max(index))
+            .min(end))
     }
 
     fn plan(&mut self, from: u64, bytes_max: usize, is_delivery: bool) -> Result<Plan, TopicError> {
@@ -245,14 +203,15 @@ impl Topic {
             amount =
                 Amount { messages: allowed.messages, bytes: allowed.bytes.min(bytes_max as u64) as usize };
         }
-        let cached = amount.of(self.base.cache.at_index(from).cloned());
+        let is_in_log = from >= self.index()?.log_start;
+        let cached = amount.of(self.base.cache.at_index(from).take_while(|_| is_in_log).cloned());
         if !cached.is_empty() {
             if is_delivery {
                 self.delivered(totals(&cached))?;
             }
             return Ok(Plan::Done(Read::Entries(cached)));
         }
-        Ok(match (Stretch::at(self.base.log.stored()?, from), self.compacted()) {
+        Ok(match (Stretch::at(self.base.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
             (Some((stretch, indexes)), _) if from < indexes.end => Plan::Ledger(stretch, indexes, amount),
             (None, Some(compacted)) => Plan::Compacted(compacted, self.log_from(from + 1)?, amount),
             _ => Plan::Done(Read::Gap(self.log_from(from + 1)?)),
@@ -266,14 +225,6 @@ impl Topic {
             rate.spend(messages, bytes as u64, self.base.now());
         }
         Ok(())
-    }
-
-    /// Where the log begins, and the first ledger that has a message of this time or later.
-    fn ledger_since(&mut self, unix_ms: u64) -> Result<(u64, Option<(Stretch, Indexes)>), TopicError> {
-        let (log_start, ml) = (self.log_from(0)?, self.base.log.stored()?);
-        let mut indexed = ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
-        let found = indexed.find(|(_, indexes)| indexes.time_max_ms >= unix_ms);
-        Ok((log_start, found.and_then(|(id, indexes)| Some((Stretch::of(ml, id)?, indexes)))))
     }
 
     async fn delete_before(&mut self, start: u64) -> Result<(), TopicError> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::stamp::Stamp;
 
-use crate::managed_ledger::{Indexes, ManagedLedger, MlReader};
+use crate::managed_ledger::{Indexes, LedgerList, ManagedLedger, MlReader};
 use crate::topic::delivery::{Entry, parse};
 use crate::topic::error::TopicError;
 
@@ -40,8 +40,13 @@ pub(super) struct Stretch {
 impl Stretch {
     /// `None`: the ledger has no confirmed entry.
     pub(super) fn of(ml: &ManagedLedger, id: LedgerId) -> Option<Stretch> {
-        let entries = ml.ledgers().confirmed_count(id);
-        (entries > 0).then(|| Stretch { id, entries, reader: ml.reader() })
+        Stretch::within(ml.ledgers(), ml.reader(), id)
+    }
+
+    /// The same, over a picture of the log. The index has its own start, so a stretch also reads expired entries.
+    pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<Stretch> {
+        let entries = list.confirmed_count(id);
+        (entries > 0).then(|| Stretch { id, entries, reader: reader.with_expired() })
     }
 
     /// The newest ledger that begins at or before an index.
@@ -132,6 +137,15 @@ impl Stretch {
                 at = Point::after(&entry);
             }
         }
+    }
+
+    /// Reads from a known point through `last`, and returns the index that follows that entry.
+    pub(super) async fn count_through(&self, mut at: Point, last: Position) -> Result<u64, TopicError> {
+        while at.position <= last {
+            let left = (last.entry_id.0 - at.position.entry_id.0 + 1).min(READ_ENTRIES as u64);
+            at = self.read(at, left as usize, READ_BYTES).await?.last().map_or(at, Point::after);
+        }
+        Ok(at.index)
     }
 
     /// Reads all of it. Its first message gets the index 0.

@@ -180,6 +180,10 @@ impl Subscription {
                 }
                 continue;
             }
+            if let Some(last) = cx.ledgers().expired().filter(|last| self.read_position <= *last) {
+                self.skip_expired(last, cx);
+                continue;
+            }
             let Some(source) = cx.source.as_ref().filter(|source| self.read_position <= source.up_to) else {
                 return progress;
             };
@@ -282,6 +286,19 @@ impl Subscription {
         self.given_before_all |= is_due && cx.ledgers().is_before_all(entry.position.ledger_id);
         self.read_position = after(entry.position);
         true
+    }
+
+    /// Moves on over entries that retention has removed. Only readers, and cursors that were set back, stand before them.
+    fn skip_expired(&mut self, last: Position, cx: &Context<'_>) {
+        if self.read_compacted {
+            self.pass_compacted_out(after(last), cx);
+            self.read_position = after(last);
+        } else {
+            self.pass_over(last, cx.ledgers());
+        }
+        if let Some(durability) = &mut self.durability {
+            durability.changed(None, cx.now);
+        }
     }
 
     /// What compaction has removed will never be acknowledged.

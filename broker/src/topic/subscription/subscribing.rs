@@ -374,7 +374,8 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
         StartPosition::At { position, ack_set } => {
             let mark = match only_compacted(*position) {
                 true => MarkDelete { ledger_id: position.ledger_id, entry: position.entry_id.prev() },
-                false => list.clamp(list.mark_before(*position)),
+                false if compacted.is_some() => list.clamp(list.mark_before(*position)),
+                false => list.skip_expired(list.clamp(list.mark_before(*position))),
             };
             let mut cursor = Cursor::new(mark);
             let is_next = list.next_after(mark) == *position || only_compacted(*position);

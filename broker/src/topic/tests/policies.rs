@@ -118,7 +118,7 @@ async fn consumed_ledgers_stay_for_as_long_as_retention_says_and_go_without_any_
     world.clock.advance(MINUTE / 2);
     assert!(ledgers(&topic).await >= 4);
     world.clock.advance(MINUTE);
-    until("the consumed ledgers go", || async { ledgers(&topic).await == 1 }).await;
+    until("the consumed ledgers go", || async { ledgers(&topic).await <= 1 }).await;
 }
 
 #[tokio::test]

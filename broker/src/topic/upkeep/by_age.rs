@@ -36,6 +36,20 @@ impl ByAge {
         Ok(Some((first, believable.map_or(latest, |time| time.min(latest)))))
     }
 
+    /// The last entry at or after `from` that is at least `age_ms` old.
+    pub(crate) async fn last_older(
+        &self,
+        from: Position,
+        age_ms: u64,
+    ) -> Result<Option<Position>, TopicError> {
+        let young = match age_ms {
+            0 => None,
+            _ => self.first_since(from, (self.now_ms + 1).saturating_sub(age_ms)).await?,
+        };
+        let last = young.map_or(self.list.last_confirmed(), |(young, _)| self.list.previous(young));
+        Ok(last.filter(|last| from <= *last))
+    }
+
     /// The first entry at or after `from` that has been there since `unix_ms` or later, and since when. `None`: all are older.
     ///
     /// Where producers' clocks disagree by less than the broker can tell, it may be a later one of those, but then all before

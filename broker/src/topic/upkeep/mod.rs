@@ -5,10 +5,12 @@
 
 mod age;
 mod by_age;
+mod cleaning;
 mod expiry;
 mod inactivity;
 mod measure;
 mod quota;
+mod review;
 
 use std::time::Duration;
 
@@ -30,6 +32,7 @@ use super::opening::Purpose;
 use super::publishing::{Deduplication, Publishing};
 use super::subscription::Subscriptions;
 use crate::managed_ledger::MarkDelete;
+use crate::trouble::Trouble;
 
 /// Ledgers are looked through no more often than this by the clock: what could not go now (a bookie is away) is tried
 /// again then.
@@ -43,6 +46,12 @@ const COMPACTION_EVERY: Duration = Duration::from_secs(10);
 
 /// Readers whose broker has gone come back within this time. What was there then is not let go before: they hold nothing back.
 pub(crate) const READERS_BACK: Duration = Duration::from_secs(15);
+
+/// Readers are not waited for with ledgers that are this much older than the newest closed one. A topic that is reloaded more often
+/// than [`READERS_BACK`] would keep them all.
+const RELOADED_FOR: Duration = Duration::from_secs(10 * 60);
+
+static UNSAVED: Trouble = Trouble::new("save idempotent producers before their ledgers are deleted");
 
 /// A topic that has nothing to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,7 +73,9 @@ impl Rooms<'_> {
     /// The lowest durable mark-delete of whatever holds ledgers back; `None` if nothing does.
     pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
-        let compaction = self.compaction.map(Compaction::durable_mark_delete);
+        // The log is also held while the cursor that the policies ask for could not be made yet.
+        let wanted = || self.base.policies.compacts().then(|| self.base.log.ledgers().earliest());
+        let compaction = self.compaction.map(Compaction::durable_mark_delete).or_else(wanted);
         self.subscriptions.slowest_durable().into_iter().chain(deduplication).chain(compaction).min()
     }
 
@@ -99,6 +110,9 @@ pub(super) struct Upkeep {
     /// The last ledger that was there when the topic was loaded.
     found: Option<LedgerId>,
     inactivity: Inactivity,
+    cleaning: Cleaning,
+    /// No trim begins before this time, because the idempotent producers could not be saved.
+    trim_not_before: Option<Duration>,
 }
 
 impl Upkeep {
@@ -117,7 +131,15 @@ impl Upkeep {
     pub(super) fn deadline(&self, base: &Base, subscriptions: &Subscriptions) -> Option<Duration> {
         let look = self.look_at.filter(|_| !self.looking);
         let inactivity = self.inactivity_deadline(base.now(), base, subscriptions);
-        let all = [self.tidy_at, look, self.quota_at(), self.compaction_at(), inactivity];
+        let all = [
+            self.tidy_at,
+            look,
+            self.quota_at(),
+            self.compaction_at(),
+            inactivity,
+            self.cleaning.deadline(),
+            self.trim_not_before,
+        ];
         all.into_iter().flatten().min()
     }
 
@@ -125,8 +147,13 @@ impl Upkeep {
     pub(super) fn on_policies(&mut self, base: &Base) {
         self.look_at = base.policies.shortest_age().map(|_| base.now());
         (self.quota_due, self.quota_checked_at) = (true, None);
-        (self.compaction_due, self.compaction_checked_at) =
-            (base.policies.compaction_threshold.is_some(), None);
+        (self.compaction_due, self.compaction_checked_at) = (base.policies.compacts(), None);
+        self.cleaning.on_policies(base);
+    }
+
+    /// The topic has got its index, so expired entries have to be found again with theirs.
+    pub(super) fn on_indexed(&mut self, base: &Base) {
+        self.cleaning.on_policies(base);
     }
 
     /// The topic is not empty any more: its ledger begins to grow old, and its entries do.
@@ -134,6 +161,7 @@ impl Upkeep {
         self.plan_due |= self.tidy_at.is_none();
         self.compaction_due |= base.policies.compaction_threshold.is_some();
         self.plan_look(base);
+        self.cleaning.on_entries(base);
     }
 
     /// A producer or consumer has come, and may leave at once.
@@ -167,7 +195,7 @@ impl Upkeep {
 
     /// A compaction did not come about.
     pub(super) fn retry_compaction(&mut self, base: &Base) {
-        self.compaction_due = base.policies.compaction_threshold.is_some();
+        self.compaction_due = base.policies.compacts();
     }
 
     fn quota_at(&self) -> Option<Duration> {
@@ -182,6 +210,7 @@ impl Upkeep {
             self.tidied_at = Some(now);
             rooms.base.due.trim = true;
         }
+        rooms.base.due.trim |= self.trim_not_before.take_if(|at| *at <= now).is_some();
         if self.look_at.is_some_and(|at| at <= now) {
             self.look(rooms);
         }
@@ -195,7 +224,12 @@ impl Upkeep {
         let is_due = rooms.base.due.trim || self.quota_due || self.compaction_due || self.truncate.is_some();
         let is_compacting = rooms.compaction.is_some_and(Compaction::is_running);
         let is_expiring = self.next_expiry(now, rooms.base, rooms.subscriptions).is_some_and(|at| at <= now);
-        let is_busy = is_expiring || is_looking || is_due || is_compacting || !ml.is_at_rest();
+        let is_busy = is_expiring
+            || is_looking
+            || is_due
+            || is_compacting
+            || self.cleaning.is_busy(now)
+            || !ml.is_at_rest();
         let is_at_rest = !is_busy && rooms.subscriptions.is_settled();
         is_at_rest.then(|| AtRest { oldest_ms: self.oldest.map(|(_, since)| since) })
     }
@@ -209,7 +243,7 @@ impl Upkeep {
             release_cache(rooms);
             self.quota_due |= rooms.base.policies.storage_quota.is_some();
         }
-        if std::mem::take(&mut rooms.base.due.trim) {
+        if std::mem::take(&mut rooms.base.due.trim) && self.prepare_trim(rooms).await {
             self.trim(rooms);
         }
         self.plan(rooms);
@@ -246,10 +280,29 @@ impl Upkeep {
             && rooms.subscriptions.are_marks_all(rooms.base.log.ledgers())
     }
 
+    /// Saves what must outlive the ledgers that may go. Returns whether a trim may follow.
+    async fn prepare_trim(&mut self, rooms: &mut Rooms<'_>) -> bool {
+        let Some(ml) = rooms.base.index.as_ref().and(rooms.base.log.stored().ok()) else { return true };
+        let truncated = self.truncate.map(|last| last.ledger_id);
+        let Some(leaving) = ml.last_trimmable(rooms.slowest_durable()).max(truncated) else { return true };
+        if self.trim_not_before.is_none()
+            && let Err(error) = Box::pin(rooms.base.save_producers(leaving)).await
+        {
+            UNSAVED.failed(rooms.base.now(), &rooms.base.name, &error);
+            self.trim_not_before = Some(rooms.base.now() + TIDY_EVERY);
+        }
+        // An operator's truncation does not wait for ledgers that cannot be read.
+        let may_trim = self.trim_not_before.is_none() || truncated.is_some();
+        if !may_trim {
+            self.tidy_at = None;
+        }
+        may_trim
+    }
+
     /// Lets go of ledgers, and of the one in use if it is old or was left alone.
     fn trim(&mut self, rooms: &mut Rooms<'_>) {
         let (slowest, is_read_by_all) = (rooms.slowest_durable(), self.is_read_by_all(rooms));
-        let waits = self.waits_for_readers(rooms.base);
+        let waits = self.waits_for_readers(rooms.base) && rooms.base.log.ledgers().expired().is_none();
         let Ok(ml) = rooms.base.log.stored_mut() else { return };
         match self.truncate {
             Some(up_to) => {
@@ -259,7 +312,7 @@ impl Upkeep {
                     self.truncate = None;
                 }
             }
-            None if waits => {}
+            None if waits => _ = ml.trim_older(slowest, RELOADED_FOR),
             None => {
                 match slowest.filter(|_| is_read_by_all) {
                     Some(slowest) => ml.trim_all(slowest),
