@@ -1,7 +1,15 @@
 """Topics and their configuration, through librdkafka's admin client."""
 
+import pulsar
 from confluent_kafka import TopicPartition
-from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
+from confluent_kafka.admin import (
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ConfigSource,
+    NewPartitions,
+    NewTopic,
+)
 from site_of_kafka import SOON, Case, receive, refusal, values, wait_for
 
 
@@ -13,9 +21,9 @@ class Topics(Case):
         (future,) = self.admin.describe_configs([ConfigResource("topic", topic)]).values()
         return {name: entry.value for name, entry in future.result(SOON).items()}
 
-    def alter(self, topic, name, value):
+    def alter(self, topic, name, value, admin=None):
         entry = ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
-        (future,) = self.admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]).values()
+        (future,) = (self.admin if admin is None else admin).incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]).values()
         return future
 
     def test_a_topic_is_created_grows_with_its_subscriptions_and_is_deleted(self):
@@ -38,7 +46,9 @@ class Topics(Case):
             (create("no/such/namespace"), "TOPIC_EXCEPTION"),
             (create("many", 5_000), "INVALID_PARTITIONS"),
             (create("odd", colour="red"), "INVALID_CONFIG"),
+            (create("remote", **{"remote.storage.enable": "true"}), "INVALID_CONFIG"),
             (self.alter("taken", "retention.ms", "a week"), "INVALID_CONFIG"),
+            (self.alter("taken", "compression.gzip.level", "0"), "INVALID_CONFIG"),
             (self.admin.create_partitions([NewPartitions("taken", 1)])["taken"], "INVALID_PARTITIONS"),
             (self.admin.delete_topics(["absent"])["absent"], "UNKNOWN_TOPIC_OR_PART"),
         ]
@@ -53,6 +63,46 @@ class Topics(Case):
         self.alter("by-use", "retention.ms", "90000").result(SOON)
         self.assertEqual(self.configs("by-use")["retention.ms"], "90000")
         self.assertIn('"retentionTimeInMinutes":2', self.on.text("/admin/v2/persistent/public/default/by-use/retention"))
+
+    def test_settings_read_back_as_they_were_set_and_as_the_topics_own(self):
+        settings = {
+            "compression.gzip.level": "5",
+            "compression.lz4.level": "9",
+            "compression.zstd.level": "-3",
+            "local.retention.bytes": "-2",
+            "local.retention.ms": "1000",
+            "remote.copy.lag.ms": "5",
+            "remote.log.copy.disable": "true",
+            "remote.log.delete.on.disable": "false",
+            "remote.storage.enable": "false",
+            "retention.bytes": "-5",
+            "retention.ms": "9223372036854775807",
+        }
+        self.on.create("own", **settings)
+        (future,) = self.admin.describe_configs([ConfigResource("topic", "own")]).values()
+        own = {name: entry.value for name, entry in future.result(SOON).items() if entry.source == ConfigSource.DYNAMIC_TOPIC_CONFIG.value}
+        self.assertEqual(own, settings)
+
+    def test_concurrent_changes_of_different_settings_all_hold(self):
+        self.on.create("at-once")
+        admins = {name: self.on.kafka_admin() for name in ("retention.ms", "max.message.bytes", "segment.ms")}
+        for hours in range(1, 21):
+            value = str(hours * 3_600_000)
+            for future in [self.alter("at-once", name, value, admin) for name, admin in admins.items()]:
+                future.result(SOON)
+            configs = self.configs("at-once")
+            self.assertEqual([configs[name] for name in admins], [value] * 3)
+
+    def test_records_are_deleted_only_where_the_cleanup_policy_names_delete(self):
+        self.on.create("policy", cleanup_policy="compact")
+        self.on.produce("policy", [{"key": key, "value": "v"} for key in "abc"])
+        delete = lambda offset: next(iter(self.admin.delete_records([TopicPartition("policy", 0, offset)]).values()))
+        self.assertIsNotNone(refused := delete(1).exception(SOON))
+        self.assertEqual(refused.args[0].name(), "POLICY_VIOLATION")
+        for offset, policy in ((1, "compact,delete"), (2, "delete")):
+            self.alter("policy", "cleanup.policy", policy).result(SOON)
+            self.assertEqual(delete(offset).result(SOON).low_watermark, offset)
+        self.assertEqual(self.on.produce("policy", ["no key"]), [3])
 
     def test_a_topic_sets_the_time_and_the_size_of_its_batches(self):
         self.on.create("set", message_timestamp_type="LogAppendTime", max_message_bytes=1_000)
@@ -73,22 +123,53 @@ class Topics(Case):
 
     def test_a_compacted_topic_keeps_the_newest_of_each_key_at_its_offset(self):
         on, partition = self.on, "table-partition-0"
-        on.create("table", cleanup_policy="compact")
+        on.create("table", cleanup_policy="compact", delete_retention_ms=0)
         self.assertEqual(on.produce("table", ["no key"], enable_idempotence=False, compression_type="zstd"), ["INVALID_RECORD"])
         # The second key is the first one's base64.
         batches = [[(b"\xff", "1"), (b"/w==", "2"), (b"old", "3")], [(b"empty", "")], [(b"old", "4"), (b"gone", "5")], [(b"gone", None)]]
         for batch in batches:
             on.produce("table", [{"key": key, "value": value, "headers": [("h", b"\xff")]} for key, value in batch], compression_type="lz4", linger_ms=100)
         self.assertEqual(len(on.read("table")), 7)
-        # As when the time for tombstones is over.
-        on.text("/admin/v2/persistent/public/default/table/retention", {"retentionTimeInMinutes": 0, "retentionSizeInMB": 0}, headers={"content-type": "application/json"})
-        for newer in ([], [(7, b"new", b"6")]):
-            on.produce("table", [{"key": key, "value": value, "headers": [("h", b"\xff")]} for _, key, value in newer])
+        # The last record stays even if it is a tombstone whose time is over.
+        for newer, last in (([], (6, b"gone", None)), ([b"new"], (7, b"new", b"6"))):
+            on.produce("table", [{"key": key, "value": "6", "headers": [("h", b"\xff")]} for key in newer])
             on.admin(f"topics compact {partition}")
             wait_for(lambda: on.admin(f"topics compaction-status {partition}")["status"] == "SUCCESS")
-            on.admin(f"topics unload {partition}")
-            # The next producer opens a ledger, so that the others may go.
-            on.client.create_producer(partition).close()
-            wait_for(lambda: on.admin(f"topics stats-internal {partition}")["numberOfEntries"] == 0)
-            expected = [(0, b"\xff", b"1"), (1, b"/w==", b"2"), (3, b"empty", b""), (4, b"old", b"4"), *newer]
-            self.assertEqual([(m.offset(), m.key(), m.value(), m.headers()) for m in on.read("table")], [(*row, [("h", b"\xff")]) for row in expected])
+            expected = [(0, b"\xff", b"1"), (1, b"/w==", b"2"), (3, b"empty", b""), (4, b"old", b"4"), last]
+            for _ in range(2):
+                self.assertEqual([(m.offset(), m.key(), m.value(), m.headers()) for m in on.read("table")], [(*row, [("h", b"\xff")]) for row in expected])
+                on.admin(f"topics unload {partition}")
+        reader = on.client.create_reader(partition, pulsar.MessageId.earliest, is_read_compacted=True)
+        self.assertEqual([reader.read_next(SOON * 1_000).data() for _ in expected], [value for *_, value in expected])
+
+
+class SmallTopics(Case):
+    """Every topic is written before the first test, so that their times run together."""
+
+    HEADERS = (("h", None), ("h", b""), ("magnetar.kafka.null", b"[]"))
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        on = cls.on
+        on.create("by-time", retention_ms=1_000)
+        on.create("by-size", retention_bytes=1_500)
+        on.create("compacted", cleanup_policy="compact", max_compaction_lag_ms=1_000)
+        on.create("both", cleanup_policy="compact,delete", max_compaction_lag_ms=1, retention_ms=1_000)
+        for topic in ("by-time", "by-size", "both"):
+            on.produce(topic, [{"key": key, "value": "x" * 1_000} for key in "abcd"], batch_num_messages=1)
+        records = [{"key": key, "value": value, "headers": list(cls.HEADERS)} for key, value in ("a1", "b2", "a3")]
+        on.produce("compacted", records, compression_type="snappy", linger_ms=100)
+
+    def test_expired_records_become_unreadable_and_their_space_follows(self):
+        for topic in ("by-time", "both"):
+            wait_for(lambda topic=topic: self.on.admin(f"topics stats {topic}-partition-0")["storageSize"] == 0 and self.on.bounds(topic) == (4, 4))
+
+    def test_the_oldest_records_go_when_a_topic_is_too_large(self):
+        wait_for(lambda: self.on.bounds("by-size") == (2, 4))
+        reader = self.on.client.create_reader("by-size-partition-0", pulsar.MessageId.earliest)
+        self.assertEqual(reader.read_next(SOON * 1_000).partition_key(), "c")
+
+    def test_replaced_values_go_and_the_others_keep_their_headers(self):
+        wait_for(lambda: values(self.on.read("compacted")) == ["2", "3"])
+        self.assertEqual([tuple(message.headers()) for message in self.on.read("compacted")], [self.HEADERS] * 2)

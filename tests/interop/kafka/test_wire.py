@@ -4,7 +4,10 @@ import random
 import socket
 import struct
 
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import OffsetSpec
 from kafka.record.default_records import DefaultRecordBatchBuilder
+from kafka.record.util import calc_crc32c
 from site_of_kafka import SOON, Case, Site, values, wait_for
 from wire import Peer, frame
 
@@ -16,6 +19,17 @@ def batch(value, sequence=-1, epoch=0, producer=7):
     builder = DefaultRecordBatchBuilder(2, 0, False, producer, epoch, sequence, 1 << 20)
     builder.append(0, 1, None, value.encode(), [])
     return bytes(builder.build())
+
+
+def claiming(max_timestamp, times, compression):
+    """Builds a batch with a record for each time, whose header claims another time as the latest."""
+    builder = DefaultRecordBatchBuilder(2, compression, False, -1, -1, -1, 1 << 20)
+    for offset, time in enumerate(times):
+        builder.append(offset, time, None, b"v" * 100, [])
+    built = builder.build()
+    struct.pack_into(">q", built, 35, max_timestamp)
+    struct.pack_into(">I", built, 17, calc_crc32c(built[21:]))
+    return bytes(built)
 
 
 class Wire(Case):
@@ -31,6 +45,16 @@ class Wire(Case):
             self.assertEqual(Peer(on).produce("t", batch("b", 1), batch("c", 2)), [1, 2_503])
         self.assertEqual(Peer(on).produce("t", batch("d", 0, epoch=1), batch("old", 3)), [2_504, -STALE_EPOCH])
         self.assertEqual([text for text in values(on.read("t")) if text != "other"], list("abcd"))
+
+    def test_a_search_by_time_goes_by_the_records_and_not_by_the_header(self):
+        admin = self.on.kafka_admin()
+        for topic, compression in (("plain", 0), ("gzip", 1)):
+            self.on.create(topic)
+            batches = [claiming(-1, [100, 200], compression), claiming(301, [300, 900], compression), claiming(9_000, [400, 500], compression)]
+            self.assertEqual(Peer(self.on).produce(topic, *batches), [0, 2, 4])
+            specs = [OffsetSpec.for_timestamp(150), OffsetSpec.for_timestamp(600), OffsetSpec.max_timestamp()]
+            futures = [future for spec in specs for future in admin.list_offsets({TopicPartition(topic, 0): spec}).values()]
+            self.assertEqual([future.result(SOON).offset for future in futures], [1, 3, 3], topic)
 
     def test_no_batch_overtakes_a_producers_first_one(self):
         self.on.create("first")
