@@ -5,6 +5,7 @@ import queue
 import urllib.request
 
 import pulsar
+
 from common import HTTP_URL, TIMEOUT_MS, Case, admin, ask_for, drain, topic
 
 

@@ -4,8 +4,9 @@ import enum
 
 import _pulsar
 import pulsar
-from common import TIMEOUT_MS, Case, topic
 from pulsar import schema
+
+from common import TIMEOUT_MS, Case, topic
 
 
 class Colour(enum.Enum):
