@@ -425,7 +425,8 @@ impl CursorStore {
         let (metadata, clock) = (self.env.metadata.clone(), self.env.clock.clone());
         let (name, key) = (self.name.clone(), self.key.clone());
         let dropped = self.ledger.filter(|_| self.ledger != ledger);
-        self.version = put_checked(metadata, clock, name, key, head, self.version, dropped).await?;
+        self.version =
+            put_checked(metadata, clock, name, key, head, self.version, Vec::from_iter(dropped)).await?;
         self.ledger = ledger;
         Ok(())
     }

@@ -27,10 +27,6 @@ impl ManagedLedger {
             self.stop().await?;
             self.settle().await?;
         }
-        while self.deleting.is_some() {
-            let step = self.step().await;
-            self.on_step(step);
-        }
         Ok(())
     }
 

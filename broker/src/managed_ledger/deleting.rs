@@ -10,7 +10,7 @@ use super::shell::ManagedLedger;
 use super::tail::Tail;
 
 /// Ledgers deleted in one transaction. By default etcd accepts 128 operations.
-const LEDGERS_PER_TRANSACTION: usize = 100;
+pub(super) const LEDGERS_PER_TRANSACTION: usize = 100;
 
 impl ManagedLedger {
     /// Applies `op` only if no other broker has taken the topic over.
@@ -26,9 +26,6 @@ impl ManagedLedger {
     /// [`MlError::Fenced`] when another broker has taken the topic over. Nothing is deleted after that.
     pub async fn delete(mut self) -> Result<(), MlError> {
         self.stop_changes().await?;
-        while let Some(deleting) = self.deleting.take() {
-            deleting.await;
-        }
         self.tail = Tail::Idle;
         let ledgers: Vec<LedgerId> = self.ledgers().iter().map(|(id, _)| id).collect();
         let mut batches = ledgers.chunks(LEDGERS_PER_TRANSACTION);

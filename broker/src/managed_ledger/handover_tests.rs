@@ -145,6 +145,31 @@ async fn wherever_an_owner_crashes_every_ledger_is_listed_and_every_listed_one_i
     cluster.stop().await;
 }
 
+/// A ledger that no list names would keep expired messages on the bookies for good.
+#[tokio::test]
+async fn a_crash_during_a_trim_leaves_no_ledger_that_the_list_does_not_name() {
+    let cluster = Cluster::start().await;
+    let mut last = None;
+    for number in 0..3 {
+        let mut owner = open_to_write(&cluster).await;
+        last = append(&mut owner, number..number + 1).await.pop();
+        owner.close().await.unwrap();
+    }
+    let mut changes = cluster.env.metadata.watch(&layout::managed_ledger(NAME));
+    let mut owner = open_with(&cluster, cluster.env_lost_after(1, true)).await.unwrap();
+    changes.next().await;
+    assert_eq!(owner.trim(last.map(MarkDelete::from)), 3);
+    // The owner never learns that its write was applied.
+    tokio::select! {
+        _ = changes.next() => {}
+        () = async { loop { owner.next().await; } } => {}
+    }
+    drop(owner);
+    let next = cluster.open(MlConfig::default()).await;
+    assert_eq!(ledgers(&cluster).await, listed(&next));
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn a_ledger_whose_record_was_changed_meanwhile_is_closed_step_by_step() {
     let cluster = Cluster::start().await;

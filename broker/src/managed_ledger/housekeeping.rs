@@ -1,14 +1,13 @@
 //! Trimming, properties and termination of a managed ledger.
 
 use super::config::{Quorums, Retention};
+use super::deleting::LEDGERS_PER_TRANSACTION;
 use super::error::MlError;
 use super::ledger_list::{LedgerInfo, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::shell::ManagedLedger;
 use super::tail::{Tail, entries_of};
 use super::trim::{self, Last};
-use futures::future::FutureExt;
-use magnetar_ledger::LedgerError;
 use magnetar_ledger::placement::Isolation;
 use magnetar_proto::ids::{LedgerId, Position};
 use std::time::Duration;
@@ -67,8 +66,8 @@ impl ManagedLedger {
 
     /// Deletes ledgers that are consumed and not retained, and rolls the current one over if it is old.
     /// `slowest` is the lowest **durable** mark-delete position of all durable cursors, `None` if there are
-    /// none. Returns how many ledgers leave the list. [`Self::next`] deletes them once the list without them
-    /// is durable: a crash may leave an orphan, but never a listed ledger without data.
+    /// none. Returns how many ledgers leave the list. [`Self::next`] deletes them in the transaction that writes the
+    /// list without them. If not all fit into one, [`MlEvent::Trimmable`](super::MlEvent::Trimmable) follows.
     pub fn trim(&mut self, slowest: Option<MarkDelete>) -> usize {
         self.roll_over_if_due();
         self.let_go_of(slowest, Last::Stays)
@@ -138,15 +137,16 @@ impl ManagedLedger {
         old.into_iter().chain(release).chain(idle).min()
     }
 
-    fn let_go(&mut self, gone: Vec<LedgerId>) -> usize {
-        if self.leaving.is_some() || self.deleting.is_some() || self.failed.is_some() {
+    fn let_go(&mut self, mut gone: Vec<LedgerId>) -> usize {
+        if self.leaving.is_some() || self.failed.is_some() {
             self.trim_missed |= !gone.is_empty();
             return 0;
         }
+        self.trim_missed |= gone.len() > LEDGERS_PER_TRANSACTION;
+        gone.truncate(LEDGERS_PER_TRANSACTION);
         let count = gone.len();
         if count > 0 {
-            let generation = self.info.change(|record| gone.iter().for_each(|id| record.list.remove(*id)));
-            self.leaving = Some((gone, generation));
+            self.leaving = Some(self.info.drop_ledgers(&gone));
             self.update_view();
         }
         count
@@ -155,7 +155,7 @@ impl ManagedLedger {
     /// Whether nothing is being written, made or deleted.
     pub fn is_at_rest(&self) -> bool {
         let is_changing = self.creating.is_some() || self.prepared.is_some() || self.leaving.is_some();
-        !is_changing && self.deleting.is_none() && self.info.is_settled() && self.events.is_empty()
+        !is_changing && self.info.is_settled() && self.events.is_empty()
     }
 
     /// A property of the topic.
@@ -242,32 +242,5 @@ impl ManagedLedger {
             self.on_step(step);
         }
         Ok(())
-    }
-
-    pub(super) fn start_deleting(&mut self, ledgers: Vec<LedgerId>) {
-        let is_listed = |id: &LedgerId| self.ledgers().get(*id).is_some();
-        assert!(!ledgers.iter().any(is_listed), "a ledger is deleted only when the list does not name it");
-        let deleting = delete_ledgers(self.env.ledgers.clone(), self.name.clone(), ledgers);
-        self.deleting = Some(match self.deleting.take() {
-            Some(earlier) => async move {
-                earlier.await;
-                deleting.await;
-            }
-            .boxed(),
-            None => deleting.boxed(),
-        });
-    }
-}
-
-/// The list does not name them any more. One that cannot be deleted stays as an orphan, which only costs
-/// space.
-async fn delete_ledgers(client: magnetar_ledger::Client, managed_ledger: String, ledgers: Vec<LedgerId>) {
-    for id in ledgers {
-        match client.delete(id).await {
-            Ok(()) | Err(LedgerError::NoSuchLedger(_)) => {}
-            Err(error) => {
-                tracing::warn!(managed_ledger, ledger = %id, %error, "delete a ledger: it stays as an orphan")
-            }
-        }
     }
 }

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version, version_of_put};
-use magnetar_ledger::Client;
 use magnetar_proto::ids::LedgerId;
 use std::time::Duration;
 
@@ -36,6 +35,8 @@ pub(super) struct InfoStore {
     generation: u64,
     /// Changes that are in the store.
     durable: u64,
+    /// Ledgers that have left the list. The next write deletes them in its transaction.
+    dropped: Vec<LedgerId>,
     write: Option<Write>,
     /// The previous owner's note, which this owner has removed from the record.
     pub(super) found_unused: Option<Unused>,
@@ -64,6 +65,7 @@ impl InfoStore {
             version,
             generation: 0,
             durable: 0,
+            dropped: Vec::new(),
             write: None,
             found_unused: None,
         }
@@ -85,6 +87,12 @@ impl InfoStore {
         self.generation
     }
 
+    /// Removes ledgers from the list and deletes them when that is written. Returns the same number as [`Self::change`].
+    pub(super) fn drop_ledgers(&mut self, ledgers: &[LedgerId]) -> u64 {
+        self.dropped.extend_from_slice(ledgers);
+        self.change(|record| ledgers.iter().for_each(|id| record.list.remove(*id)))
+    }
+
     /// Waits until more changes are durable and returns the newest that is. Pending while there is nothing to
     /// write. Cancel-safe. An error is final: another owner may have the record.
     pub(super) async fn next(&mut self) -> Result<u64, MlError> {
@@ -96,7 +104,7 @@ impl InfoStore {
                 self.key.clone(),
                 self.record.encode(),
                 self.version,
-                None,
+                std::mem::take(&mut self.dropped),
             );
             self.write = Some(Write { generation: self.generation, future: future.boxed() });
         }
@@ -180,7 +188,7 @@ impl InfoStore {
     }
 }
 
-/// Puts the value if the key still has `version`, and in the same transaction deletes the ledger `dropped`,
+/// Puts the value if the key still has `version`, and in the same transaction deletes the ledgers `dropped`,
 /// which the value no longer names. So a crash leaves no ledger that no record names.
 ///
 /// If the outcome of a try is unknown, the store is asked whether the put has happened. So the value must be
@@ -193,21 +201,18 @@ pub(crate) async fn put_checked(
     key: String,
     value: Bytes,
     version: Version,
-    mut dropped: Option<LedgerId>,
+    dropped: Vec<LedgerId>,
 ) -> Result<Version, MlError> {
     let (mut attempt, mut may_have_happened) = (0, false);
     loop {
         attempt += 1;
         let expect = Expect::Version(version);
         let put = Op::Put { key: key.clone(), value: value.clone(), expect, lease: None };
-        let ops = [put].into_iter().chain(dropped.map(Client::deletion));
-        match metadata.transact(ops.collect()).await {
+        match transact_deleting(&metadata, put, &dropped).await {
             Ok(versions) => {
                 UNWRITTEN.worked();
                 return Ok(version_of_put(versions.first())?);
             }
-            // The ledger is gone already. The put is looked at first, so it would have been in order.
-            Err(MetadataError::NotFound { .. }) if dropped.is_some() => dropped = None,
             Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) if !may_have_happened => {
                 return Err(MlError::Fenced(name));
             }

@@ -69,9 +69,8 @@ pub struct ManagedLedger {
     /// The created ledger. It is used once the list that names it is durable.
     pub(super) prepared: Option<(Writer, u64)>,
     create_not_before: Duration,
-    /// Ledgers that leave the list; deleted once the list without them is durable.
-    pub(super) leaving: Option<(Vec<LedgerId>, u64)>,
-    pub(super) deleting: Option<BoxFuture<'static, ()>>,
+    /// The change of the record that deletes ledgers, until it is durable. Only one is under way at a time.
+    pub(super) leaving: Option<u64>,
     /// Ledgers could have been trimmed while others were being deleted.
     pub(super) trim_missed: bool,
     pub(super) idle: Option<Idle>,
@@ -89,7 +88,6 @@ pub(super) enum Step {
     Tail(TailEvent),
     Recorded(Result<u64, MlError>),
     Created(Result<Writer, LedgerError>),
-    Deleted,
     Gone(LedgerId),
 }
 
@@ -109,7 +107,6 @@ impl ManagedLedger {
             prepared: None,
             create_not_before: Duration::ZERO,
             leaving: None,
-            deleting: None,
             trim_missed: false,
             idle: None,
             stopping: false,
@@ -226,10 +223,6 @@ impl ManagedLedger {
                 Step::Created(created)
             }
             recorded = self.info.next(), if self.failed.is_none() => Step::Recorded(recorded),
-            () = or_pending(&mut self.deleting) => {
-                self.deleting = None;
-                Step::Deleted
-            }
             Some(ledger) = self.gone.recv() => Step::Gone(ledger),
             event = self.tail.next() => Step::Tail(event),
         }
@@ -244,10 +237,6 @@ impl ManagedLedger {
             Step::Created(Err(error)) => self.on_create_failed(error),
             Step::Recorded(Ok(generation)) => self.on_recorded(generation),
             Step::Recorded(Err(error)) => self.fail(error),
-            Step::Deleted if std::mem::take(&mut self.trim_missed) => {
-                self.events.push_back(MlEvent::Trimmable)
-            }
-            Step::Deleted => {}
             Step::Gone(ledger) => self.on_gone(ledger),
         }
     }
@@ -327,8 +316,10 @@ impl ManagedLedger {
     }
 
     fn on_recorded(&mut self, generation: u64) {
-        if let Some((ledgers, _)) = self.leaving.take_if(|(_, needed)| *needed <= generation) {
-            self.start_deleting(ledgers);
+        if self.leaving.take_if(|needed| *needed <= generation).is_some()
+            && std::mem::take(&mut self.trim_missed)
+        {
+            self.events.push_back(MlEvent::Trimmable);
         }
         if let Some((writer, _)) = self.prepared.take_if(|(_, needed)| *needed <= generation) {
             self.start_using(writer);
@@ -372,8 +363,7 @@ impl ManagedLedger {
         let closed_at_ms = self.env.clock.unix_ms();
         if entries == 0 && self.leaving.is_none() {
             assert!(self.ledgers().confirmed_in(id).is_none(), "only an empty ledger leaves the list unread");
-            let generation = self.info.change(|record| record.list.remove(id));
-            self.leaving = Some((vec![id], generation));
+            self.leaving = Some(self.info.drop_ledgers(&[id]));
         } else {
             let state = LedgerState::Closed { entries, size: closed.length, closed_at_ms };
             self.info.change(|record| record.list.set_state(id, state));
