@@ -99,11 +99,11 @@ pub(crate) async fn open_if(
     conditions: Conditions,
 ) -> Result<Handle, TopicError> {
     let not_ready = |what: &str, error: &dyn Display| TopicError::NotReady(format!("{what}: {error}"));
-    let (log, policies, cursors, was_closed) = if name.domain() == Domain::NonPersistent {
+    let (log, policies, cursors) = if name.domain() == Domain::NonPersistent {
         check_non_persistent(&env, conditions).await?;
         let policies = env.policies.of(&name).await;
         let policies = policies.map_err(|error| not_ready("read the policies", &error))?;
-        (Log::nothing(), policies, Vec::new(), true)
+        (Log::nothing(), policies, Vec::new())
     } else {
         let ml_name = name.managed_ledger_name();
         // What is read before anything is taken over. The next ledger's id comes with it.
@@ -117,7 +117,6 @@ pub(crate) async fn open_if(
         let cursors = cursors.map_err(|error| not_ready("list the cursors", &error))?;
         let unopened = |error| not_ready("open the managed ledger", &error);
         let found = found.map_err(unopened)?;
-        let was_closed = found.was_closed(&ml_name);
         // The cursors' ledgers lie where the topic's do.
         env.config.isolation = policies.isolation.clone();
         let quorums = env.config.quorums;
@@ -128,7 +127,7 @@ pub(crate) async fn open_if(
             ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
         let (ml, cursors) = join(opening, taking).await;
         let ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
-        (Log::Stored(Box::new(ml)), policies, cursors?, was_closed)
+        (Log::Stored(Box::new(ml)), policies, cursors?)
     };
     let (sender, mailbox) = mailbox();
     let (events, reported) = Events::new();
@@ -162,7 +161,7 @@ pub(crate) async fn open_if(
     };
     topic.meter.set_terminated(topic.base.terminated);
     topic.set_policies(policies);
-    topic.recover(cursors, was_closed).await?;
+    topic.recover(cursors).await?;
     Box::pin(topic.recover_index()).await?;
     Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);
@@ -188,8 +187,8 @@ async fn check_non_persistent(env: &TopicEnv, conditions: Conditions) -> Result<
 }
 
 impl Topic {
-    /// Takes up what the cursors of earlier owners say. `was_closed`: the last one came to its end.
-    async fn recover(&mut self, cursors: Vec<TakenOver>, was_closed: bool) -> Result<(), TopicError> {
+    /// Takes up what the cursors of earlier owners say.
+    async fn recover(&mut self, cursors: Vec<TakenOver>) -> Result<(), TopicError> {
         for taken in cursors {
             let name = Name::from(taken.name());
             let (store, cursor, properties) = taken.restore(self.base.log.ledgers());
@@ -200,7 +199,7 @@ impl Topic {
                 compaction::CURSOR => self.recover_compaction(store, cursor),
                 _ => {
                     let stored = (store, cursor, properties);
-                    self.subscriptions.restore(&name, stored, was_closed, &mut self.base)?;
+                    self.subscriptions.restore(&name, stored, &mut self.base)?;
                 }
             }
         }

@@ -18,13 +18,11 @@ use crate::topic::request::{Name, SubscriptionType};
 const RECOVERED_AT_A_TIME: usize = 16;
 
 impl Subscriptions {
-    /// Makes a subscription of a cursor that an earlier owner left. The cursor itself records whether it was unused, so it
-    /// makes no difference whether that owner came to its end.
+    /// Makes a subscription of a cursor that an earlier owner left.
     pub(crate) fn restore(
         &mut self,
         name: &Name,
         (store, cursor, properties): (CursorStore, Cursor, BTreeMap<String, String>),
-        _was_closed: bool,
         base: &mut Base,
     ) -> Result<(), TopicError> {
         let durability = Durability::new(store, cursor.mark_delete());
