@@ -68,8 +68,14 @@ pub(super) fn is_kafka(parts: &Parts) -> bool {
 }
 
 /// Checks the records of a producer's batch, and returns it with their latest timestamp in its header. A batch is copied only if
-/// its header was wrong. A compressed batch that cannot be read is accepted as it is, unless every record needs a key.
+/// its header was wrong.
+///
+/// Decompression would dominate the cost of publishing. So a compressed batch is opened only if every record needs a key, or
+/// if the header's latest timestamp is before the first record's, as when a client leaves it unset.
 pub(crate) fn check_records(header: &Header, batch: Bytes, needs_keys: bool) -> Result<Bytes, BatchError> {
+    if header.codec != Codec::None && !needs_keys && header.max_timestamp >= header.base_timestamp {
+        return Ok(batch);
+    }
     let max_timestamp = inflate_records(header.codec, batch.slice(HEADER_BYTES..))
         .ok_or(BatchError::Invalid("it cannot be decompressed within 64 MiB"))
         .and_then(|plain| record::verified_max_timestamp(header, &plain, needs_keys));

@@ -50,7 +50,9 @@ class Wire(Case):
         admin = self.on.kafka_admin()
         for topic, compression in (("plain", 0), ("gzip", 1)):
             self.on.create(topic)
-            batches = [claiming(-1, [100, 200], compression), claiming(301, [300, 900], compression), claiming(9_000, [400, 500], compression)]
+            # A compressed batch is opened only if its header is evidently wrong.
+            too_low = 0 if compression else 301
+            batches = [claiming(-1, [100, 200], compression), claiming(too_low, [300, 900], compression), claiming(9_000, [400, 500], compression)]
             self.assertEqual(Peer(self.on).produce(topic, *batches), [0, 2, 4])
             specs = [OffsetSpec.for_timestamp(150), OffsetSpec.for_timestamp(600), OffsetSpec.max_timestamp()]
             futures = [future for spec in specs for future in admin.list_offsets({TopicPartition(topic, 0): spec}).values()]
