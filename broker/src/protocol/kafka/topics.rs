@@ -118,6 +118,7 @@ impl Context {
             settings::check(config.name.as_str(), value)?;
             configs.insert(config.name.to_string(), value.into());
         }
+        settings::check_together(&configs)?;
         let id = match self.service.topics.partitions_for_use(&topic, false).await {
             Ok(_) => {
                 return Err(Refusal::new(
