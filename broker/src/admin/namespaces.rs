@@ -49,11 +49,6 @@ async fn create(
     }
     service.remove_leftovers(&name).await?;
     service.store.create_namespace(&name, &policies).await?;
-    match &service.cluster {
-        Some(cluster) => cluster.boundaries().reset(&name, &policies.bundles).await?,
-        // That of an earlier namespace of that name does not count.
-        None => service.store.set_bookie_affinity(&name, None).await?,
-    }
     Ok(NoContent)
 }
 

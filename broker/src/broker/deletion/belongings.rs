@@ -70,8 +70,8 @@ impl BrokerService {
         Ok(())
     }
 
-    /// Prepares the creation of a namespace: deletes what an earlier one of that name left behind. Release 0b170d4 left
-    /// policies, schemas and groups, and a request that was under way during a deletion can leave a record too.
+    /// Prepares the creation of a namespace: deletes what an earlier one of that name left behind. Older releases left
+    /// bundles, policies, schemas and groups, and a request that was under way during a deletion can leave a record too.
     pub(crate) async fn remove_leftovers(
         self: &Arc<Self>,
         namespace: &NamespaceName,
@@ -81,6 +81,7 @@ impl BrokerService {
             return Err(StoreError::Exists(target.to_string()));
         }
         let is_missing = Op::Check { key: target.record_key(), expect: Expect::Missing };
+        self.store.remove(&layout::local_policies(namespace), &is_missing).await?;
         self.remove_belongings(&target, Mode::Forced, &is_missing).await
     }
 
