@@ -19,6 +19,11 @@ fn groups_share_partitions_and_keep_their_offsets() -> Result<()> {
 }
 
 #[test]
+fn members_keep_their_partitions_over_restarts_and_changes_of_protocol() -> Result<()> {
+    run("membership", Ok(()))
+}
+
+#[test]
 fn topics_are_administered_and_keep_what_their_configuration_says() -> Result<()> {
     run("topics", Ok(()))
 }
