@@ -1,5 +1,6 @@
 """Deduplication drops repeated messages and no others, also after the broker was killed."""
 
+import datetime
 import json
 import queue
 import urllib.request
@@ -53,6 +54,15 @@ class Deduplication(Case):
         self.send_batch(self.producer(shared), range(1, 4))
         self.assertEqual(self.read_all(batches, of_batches), [*range(2, 100, 2), *range(100, 110)])
         self.assertEqual(self.read_all(shared, of_shared), [1000, 1, 2, 3])
+
+    def test_a_batch_that_a_delayed_message_overtakes_is_stored(self):
+        name, consumer = self.deduplicated("overtaken")
+        producer = self.producer(name)
+        for number in range(3):
+            producer.send_async(str(number).encode(), None)
+        producer.send_async(b"3", None, deliver_after=datetime.timedelta(milliseconds=1))
+        producer.flush()
+        self.assertEqual(sorted(self.read_all(name, consumer)), [0, 1, 2, 3])
 
     def test_an_application_that_starts_over_loses_nothing_when_its_batches_differ(self):
         name, consumer = self.deduplicated("again")

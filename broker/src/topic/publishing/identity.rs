@@ -45,6 +45,8 @@ pub(super) struct Identity {
     sender: Bytes,
     pub publish_ms: u64,
     pub place: Place,
+    /// The message has a delivery time, so its client sent it without batching.
+    pub is_delayed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +81,8 @@ impl Identity {
             (summary.producer_name.clone(), produced(summary)?)
         };
         let is_named = !sender.is_empty() && str::from_utf8(&sender).is_ok();
-        is_named.then_some(Identity { sender, publish_ms: summary.publish_time, place })
+        let is_delayed = summary.deliver_at_time.is_some();
+        is_named.then_some(Identity { sender, publish_ms: summary.publish_time, place, is_delayed })
     }
 
     pub(super) fn sender(&self) -> &str {

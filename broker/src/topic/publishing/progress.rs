@@ -13,7 +13,8 @@ const SOURCE_LEDGERS_KEPT: usize = 2;
 /// The summary of a sender's entries. Snapshots store it in this encoding.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Progress {
-    /// The highest sequence id that an entry stated. Every message of the producer up to this id is in the log, except for `gaps`.
+    /// The highest sequence id that an entry stated. Every message of the producer up to this id is in the log, except for
+    /// `gaps` and `overtaken_from`.
     #[prost(uint64, optional, tag = "1")]
     pub highest: Option<u64>,
     /// `highest` comes from a snapshot without a version. Its writer may have estimated the id, and too high.
@@ -31,6 +32,10 @@ pub(super) struct Progress {
     /// Ids below `highest` that may still arrive. `None` if there are none.
     #[prost(message, optional, tag = "6")]
     gaps: Option<Gaps>,
+    /// Batches from this id on are new, even below `highest`. The C++, Python and Go clients send a delayed message at once, ahead
+    /// of the batch that they are still filling.
+    #[prost(uint64, optional, tag = "7")]
+    overtaken_from: Option<u64>,
 }
 
 /// The facts about a producer's client that bear on the decision, and are not in the log.
@@ -92,6 +97,11 @@ impl Progress {
         match entry.place {
             Place::Message { sequence_id } => is_stored(sequence_id) && !is_overtaken(sequence_id),
             Place::Range { highest } => is_stored(highest),
+            Place::Batch { sequence_id, .. }
+                if self.overtaken_from.is_some_and(|from| sequence_id >= from) =>
+            {
+                false
+            }
             Place::Batch { sequence_id, messages } => {
                 // Batches do not overtake each other.
                 let follows_batches = self.batch.is_none_or(|last| sequence_id > last.sequence_id);
@@ -131,6 +141,7 @@ impl Progress {
     /// Counts the sender's next entry in the log.
     pub(super) fn record(&mut self, entry: &Identity) {
         let publish_ms = entry.publish_ms;
+        self.track_overtaking(entry);
         match entry.place {
             Place::Message { sequence_id } => {
                 self.track_gaps(sequence_id);
@@ -150,6 +161,19 @@ impl Progress {
             }
             Place::Replicated { ledger, entry } => self.record_replicated(ledger, entry, publish_ms),
         }
+    }
+
+    fn track_overtaking(&mut self, entry: &Identity) {
+        self.overtaken_from = match entry.place {
+            Place::Message { .. } if entry.is_delayed => {
+                self.overtaken_from.or(Some(self.highest.map_or(0, |highest| highest + 1)))
+            }
+            // With batching by key, more batches may have been overtaken.
+            Place::Batch { sequence_id, .. } if Some(sequence_id) < self.highest => {
+                self.overtaken_from.map(|from| from.max(sequence_id + 1))
+            }
+            _ => None,
+        };
     }
 
     fn track_gaps(&mut self, sequence_id: u64) {

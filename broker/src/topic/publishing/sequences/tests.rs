@@ -401,3 +401,28 @@ fn silent_producers_are_forgotten_but_not_those_that_are_connected() {
     table.forget_silent(FORGET_AFTER_MS + 20_000, |name| **name == *"p0");
     assert_eq!(table.senders.len(), 1);
 }
+
+#[test]
+fn batches_that_delayed_messages_overtook_are_stored_once_also_after_a_crash() {
+    let delayed = |id| sent(MessageMetadata { deliver_at_time: Some(1), ..metadata("p", id, 2) }, b"");
+    for numbering in [Numbering::First, Numbering::Last] {
+        // The even ids wait in two batches while a hundred odd ones are sent.
+        let waiting: Vec<u64> = (2..102).map(|number| 2 * number).collect();
+        let mut sends = vec![batch_of("p", numbering, &[1, 2, 3], 1)];
+        sends.extend(waiting.iter().map(|id| delayed(id + 1)));
+        sends.extend(waiting.chunks(50).map(|ids| batch_of("p", numbering, ids, 2)));
+        sends.push(batch_of("p", numbering, &[300, 301], 3));
+        let mut topic = Topic::default();
+        for (number, send) in sends.iter().enumerate() {
+            assert!(topic.store(send), "{numbering:?}: send {number} is new");
+            if number % 2 == 0 {
+                topic.take_snapshot();
+            }
+            topic.crash();
+            assert!(
+                sends[..=number].iter().all(|again| !topic.store(again)),
+                "{numbering:?}: resent up to {number}"
+            );
+        }
+    }
+}
