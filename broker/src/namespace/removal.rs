@@ -4,7 +4,6 @@
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::TopicName;
-use serde_json::Value;
 
 use super::error::StoreError;
 use super::policies::Policies;
@@ -46,15 +45,15 @@ impl NamespaceStore {
         }
     }
 
-    /// Revokes the permissions that were granted on one topic. They are stored in its namespace's record.
+    /// Revokes the permissions that were granted on one topic or on its partitions. They are stored in its namespace's record.
     pub(crate) async fn remove_grants(&self, topic: &TopicName, fence: &Op) -> Result<(), StoreError> {
-        let revoke = |policies: &mut Policies| -> Option<Value> {
-            policies
-                .others
-                .get_mut(GRANTS)?
-                .get_mut("destination_auth")?
-                .as_object_mut()?
-                .remove(topic.as_str())
+        let is_covered =
+            |name: &str| name.parse().is_ok_and(|name: TopicName| name == *topic || name.whole() == *topic);
+        let revoke = |policies: &mut Policies| {
+            let grants = policies.others.get_mut(GRANTS)?.get_mut("destination_auth")?.as_object_mut()?;
+            let count = grants.len();
+            grants.retain(|name, _| !is_covered(name));
+            (grants.len() < count).then_some(())
         };
         let namespace = topic.namespace();
         if self.namespace(namespace).await?.as_mut().and_then(revoke).is_none() {

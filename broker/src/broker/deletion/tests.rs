@@ -26,6 +26,7 @@ use crate::namespace::{
     AutoTopicCreation, ClusterData, LoadError, Mode, Owner, PartitionedTopicMetadata, Policies, StoreError,
     Target, TenantInfo, bootstrap,
 };
+use crate::policies::GRANTS;
 use crate::schemas::Strategy;
 use crate::service::loader::Loader;
 use crate::topic::tests::support::{Peer, World};
@@ -391,6 +392,27 @@ async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
     broker.delete(&Target::Tenant("acme".into()), true).await.unwrap();
     assert_eq!(keys(&broker).await, before);
     volatile.closed().await;
+}
+
+#[tokio::test]
+async fn grants_on_a_topic_and_on_its_partitions_are_revoked_with_it() {
+    let world = world().await;
+    let (topic, broker) = (name("t"), broker(&world));
+    fill(&broker, &topic, 1).await;
+    let grants = |topics: &[&str]| {
+        let each = topics.iter().map(|local| (name(local).to_string(), json!({"eve": ["consume"]})));
+        json!({ "destination_auth": serde_json::Map::from_iter(each) })
+    };
+    let grant = |policies: &mut Policies| {
+        policies.others.insert(GRANTS.into(), grants(&["t", "t-partition-0", "t-partition-9", "t2"]));
+        Ok(())
+    };
+    broker.store.update_namespace(topic.namespace(), grant).await.unwrap();
+    broker.delete_partitioned(&topic, false).await.unwrap();
+    assert_eq!(
+        broker.store.namespace(topic.namespace()).await.unwrap().unwrap().others[GRANTS],
+        grants(&["t2"])
+    );
 }
 
 #[tokio::test]
