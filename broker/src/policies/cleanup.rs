@@ -160,8 +160,24 @@ pub(crate) fn in_units(retention: Retention) -> [i64; 2] {
     units.map(|units| units.map_or(-1, u64::cast_signed))
 }
 
-/// Returns the retention that applies, given the Pulsar retention that the records hold for the topic.
-pub(super) fn exact_retention(own: &Map<String, Value>, rounded: Retention) -> Retention {
+/// Returns the Pulsar retention that is stored for a compacted topic, in minutes and MiB. A compaction by Pulsar's rules drops
+/// tombstones at once, so the log keeps them.
+pub(crate) fn retention_of_compacted(configs: &Configs) -> [i64; 2] {
+    [rounded_up(TOMBSTONES_MS.number(configs).max(LAG_MS_MIN.number(configs)), MINUTE_MS), -1]
+}
+
+/// Returns whether an operator has given a compacted topic this retention, in place of the one that is stored for it.
+pub(crate) fn overrides_compacted(retention: Retention, configs: &Configs) -> bool {
+    retention != Retention::NONE && in_units(retention) != retention_of_compacted(configs)
+}
+
+/// Returns the retention that applies, given the Pulsar retention of the topic, if it has its own, and that of its namespace.
+pub(super) fn exact_retention(
+    own: &Map<String, Value>,
+    of_topic: Option<Retention>,
+    inherited: Retention,
+) -> Retention {
+    let rounded = of_topic.unwrap_or(inherited);
     let configs = stored(own);
     let (ms, bytes) = (RETENTION_MS.number(&configs), RETENTION_BYTES.number(&configs));
     // Zero means "no retention policy" to a topic, so a limit that keeps nothing becomes one millisecond.
@@ -174,7 +190,16 @@ pub(super) fn exact_retention(own: &Map<String, Value>, rounded: Retention) -> R
     let has_time = minutes == rounded_up(ms, MINUTE_MS);
     let has_size = megabytes == rounded_up(bytes, MB);
     match (is_compacted(&configs), deletes(&configs)) {
-        (true, true) => exact,
+        (true, true) if of_topic.is_some_and(|retention| overrides_compacted(retention, &configs)) => rounded,
+        (true, true) if inherited == Retention::NONE || bytes == 0 => exact,
+        (true, true) => Retention {
+            time: if configs.contains_key(RETENTION_MS.name) { exact.time } else { inherited.time },
+            size_bytes: if configs.contains_key(RETENTION_BYTES.name) {
+                exact.size_bytes
+            } else {
+                inherited.size_bytes
+            },
+        },
         (true, false) => rounded,
         (false, false) if has_time && has_size => Retention { time: None, size_bytes: None },
         (false, _) => Retention {

@@ -112,8 +112,10 @@ pub(super) fn creates_subscriptions(records: &Records<'_>, property: &str) -> Op
 }
 
 pub(super) fn retention(records: &Records<'_>, property: &str) -> Retention {
-    let rounded = records.find(property).map_or(Retention::NONE, pulsar_retention);
-    exact_retention(records.topic, rounded)
+    let read = |record: &Map<String, Value>| {
+        record.get(property).filter(|value| !value.is_null()).map(pulsar_retention)
+    };
+    exact_retention(records.topic, read(records.topic), read(records.namespace).unwrap_or(Retention::NONE))
 }
 
 /// Reads Pulsar's retention policy. A negative limit is no limit.

@@ -10,7 +10,8 @@ use crate::broker::kafka::OWN_PROPERTY;
 use crate::managed_ledger::Retention;
 use crate::policies::cleanup::{
     CLEANUP, DIRTY_RATIO, LAG_MS_MAX, LAG_MS_MIN, MB, MINUTE_MS, NEVER, RETENTION_BYTES, RETENTION_MS,
-    SEGMENT_MS, Setting, TOMBSTONES_MS, WAS_COMPACTED, deletes, in_units, is_compacted, rounded_up,
+    SEGMENT_MS, Setting, TOMBSTONES_MS, WAS_COMPACTED, deletes, in_units, is_compacted, overrides_compacted,
+    retention_of_compacted, rounded_up,
 };
 pub(super) use crate::policies::cleanup::{Configs, items, stored};
 use crate::policies::{TopicPolicies, pulsar_retention};
@@ -165,18 +166,42 @@ pub(super) struct InForce {
 /// `inherited` is the retention of the topic's namespace.
 pub(super) fn in_force(own: &Map<String, Value>, inherited: Retention) -> InForce {
     let mut found = InForce { own: stored(own), ..InForce::default() };
+    let mut retention = own.get(RETENTION).map(pulsar_retention);
+    let mut is_derived = false;
     if is_compacted(&found.own) {
-        return found;
+        // Unless an operator has changed it, the topic's own retention is for tombstones and says nothing about these limits.
+        retention = retention.filter(|retention| overrides_compacted(*retention, &found.own));
+        is_derived = retention.is_none();
+        if !deletes(&found.own) || (is_derived && inherited == Retention::NONE) {
+            return found;
+        }
     }
-    let retention = own.get(RETENTION).map(pulsar_retention);
     for ((setting, unit), units) in LIMITS.into_iter().zip(in_units(retention.unwrap_or(inherited))) {
-        if rounded_up(setting.number(&found.own), unit) != units {
+        let is_set = is_derived && found.own.contains_key(setting.name);
+        if !is_set && rounded_up(setting.number(&found.own), unit) != units {
             found.own.remove(setting.name);
             let source = if retention.is_some() { &mut found.own } else { &mut found.inherited };
             source.insert(setting.name.into(), units.saturating_mul(unit.cast_signed()).max(-1).to_string());
         }
     }
     found
+}
+
+/// Writes the settings of a new topic into its own policies. Without an inherited retention the topic gets Kafka's default,
+/// because it has no subscription that would keep its messages.
+pub(super) fn create(
+    own: &mut Map<String, Value>,
+    inherited: Retention,
+    configs: &Configs,
+) -> Result<(), Refusal> {
+    if inherited == Retention::NONE {
+        store(own, configs, true);
+        return Ok(());
+    }
+    change(own, inherited, |empty| {
+        empty.clone_from(configs);
+        Ok(())
+    })
 }
 
 /// Changes the settings in a topic's own policies, and the policies that are derived from them. An error changes nothing.
@@ -224,15 +249,13 @@ pub(super) fn change(
 }
 
 /// Writes the configuration into a topic's own policies; with `retains`, also the retention and compaction derived from it.
-pub(super) fn store(own: &mut Map<String, Value>, configs: &Configs, retains: bool) {
+fn store(own: &mut Map<String, Value>, configs: &Configs, retains: bool) {
     own.entry(OWN_PROPERTY).or_insert_with(|| json!({}))["configs"] = json!(configs);
     if !retains {
         return;
     }
     if is_compacted(configs) {
-        // A compaction by Pulsar's rules drops tombstones at once, so the log keeps them.
-        let ms = TOMBSTONES_MS.number(configs).max(LAG_MS_MIN.number(configs));
-        store_retention(own, [rounded_up(ms, MINUTE_MS), -1]);
+        store_retention(own, retention_of_compacted(configs));
         own.insert(THRESHOLD.into(), json!(SEGMENT_BYTES.number(configs).min(COMPACTED_AFTER_BYTES)));
     } else {
         store_retention(own, LIMITS.map(|(limit, unit)| rounded_up(limit.number(configs), unit)));
@@ -244,11 +267,13 @@ fn store_retention(own: &mut Map<String, Value>, [minutes, megabytes]: [i64; 2])
 }
 
 /// Whether two configurations lead to different Pulsar policies.
-pub(super) fn retain_differently(one: &Configs, other: &Configs) -> bool {
-    let settings = if is_compacted(other) {
-        [CLEANUP, TOMBSTONES_MS, LAG_MS_MIN, SEGMENT_BYTES].as_slice()
-    } else {
-        &[CLEANUP, RETENTION_MS, RETENTION_BYTES]
+fn retain_differently(one: &Configs, other: &Configs) -> bool {
+    let settings = match (is_compacted(other), deletes(other)) {
+        (true, true) => {
+            [CLEANUP, TOMBSTONES_MS, LAG_MS_MIN, SEGMENT_BYTES, RETENTION_MS, RETENTION_BYTES].as_slice()
+        }
+        (true, false) => &[CLEANUP, TOMBSTONES_MS, LAG_MS_MIN, SEGMENT_BYTES],
+        (false, _) => &[CLEANUP, RETENTION_MS, RETENTION_BYTES],
     };
     settings.iter().any(|setting| one.get(setting.name) != other.get(setting.name))
 }
@@ -350,6 +375,44 @@ mod tests {
         };
         change(&mut own, inherited, clear).unwrap();
         assert!(!own.contains_key(RETENTION));
+    }
+
+    #[test]
+    fn no_cleanup_policy_shortens_the_retention_of_a_namespace_that_keeps_everything() {
+        let forever = retention(None, None);
+        let mut namespace = Map::new();
+        store_retention(&mut namespace, [-1, -1]);
+        for policy in ["delete", "compact,delete"] {
+            for size_bytes in [None, Some(9)] {
+                let mut set = configs(&[("cleanup.policy", policy)]);
+                set.extend(size_bytes.map(|bytes: u64| ("retention.bytes".into(), bytes.to_string())));
+                let mut own = Map::new();
+                create(&mut own, forever, &set).unwrap();
+                assert_eq!(
+                    TopicPolicies::new(&namespace, &own).retention,
+                    retention(None, size_bytes),
+                    "{set:?}"
+                );
+                let InForce { own, inherited } = in_force(&own, forever);
+                assert_eq!(
+                    own.get("retention.ms").or(inherited.get("retention.ms")).unwrap(),
+                    "-1",
+                    "{set:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_operators_retention_applies_to_a_compacted_topic_until_a_client_sets_another() {
+        let mut own = Map::new();
+        set(&mut own, Retention::NONE, &[("cleanup.policy", "compact,delete")]);
+        store_retention(&mut own, [-1, -1]);
+        set(&mut own, Retention::NONE, &[("segment.bytes", "2000000")]);
+        assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(None, None));
+        store_retention(&mut own, [-1, -1]);
+        set(&mut own, Retention::NONE, &[("retention.ms", "5")]);
+        assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(Some(5), None));
     }
 
     #[test]

@@ -27,31 +27,28 @@ use super::refusal::{Refusal, told};
 use super::settings::{self, Configs};
 use crate::broker::kafka::{Described, OWN_PROPERTY};
 use crate::broker::partitions;
-use crate::managed_ledger::Retention;
 use crate::namespace::{LoadError, StoreError};
 
 impl Context {
-    /// Always partitioned, so that it can grow. It has no subscription to keep its messages, so it gets a retention, unless its
-    /// namespace has one and the client asks for none.
+    /// Creates a partitioned topic, so that it can grow. Returns its id, or `None` if the topic exists.
     async fn create(
         &self,
         topic: &TopicName,
         partitions: u32,
         configs: &Configs,
-    ) -> Result<u128, StoreError> {
+    ) -> Result<Option<u128>, Refusal> {
         let service = &self.service;
         // Small ids are reserved, and the tools take one that begins with a dash for a flag.
         let id = u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64
             | u128::from(service.random.next_u64());
         let mut own = Map::from_iter([(OWN_PROPERTY.into(), json!({ "id": format!("{id:032x}") }))]);
-        let is_unretained = service.policies.of(topic).await?.retention == Retention::NONE;
-        settings::store(
-            &mut own,
-            configs,
-            is_unretained || settings::retain_differently(&Configs::new(), configs),
-        );
-        service.store.create_with_policies(topic, partitions, &own, service.config.max_partitions).await?;
-        Ok(id)
+        settings::create(&mut own, service.policies.of(topic).await?.retention, configs)?;
+        match service.store.create_with_policies(topic, partitions, &own, service.config.max_partitions).await
+        {
+            Ok(()) => Ok(Some(id)),
+            Err(StoreError::Exists(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// For who may use it, where its namespace lets first use create topics.
@@ -62,10 +59,8 @@ impl Context {
                 0 => self.front.config.partitions,
                 partitions => partitions,
             };
-        match self.create(&topic, partitions, &Configs::new()).await {
-            Ok(_) | Err(StoreError::Exists(_)) => self.described(name, Use::See, Duration::ZERO).await,
-            Err(error) => Err(error.into()),
-        }
+        self.create(&topic, partitions, &Configs::new()).await?;
+        self.described(name, Use::See, Duration::ZERO).await
     }
 
     pub(super) async fn create_topics(
@@ -119,15 +114,14 @@ impl Context {
             configs.insert(config.name.to_string(), value.into());
         }
         settings::check_together(&configs)?;
+        let exists =
+            || Refusal::new(Code::TopicAlreadyExists, format!("Topic '{}' already exists.", asked.name));
         let id = match self.service.topics.partitions_for_use(&topic, false).await {
-            Ok(_) => {
-                return Err(Refusal::new(
-                    Code::TopicAlreadyExists,
-                    format!("Topic '{}' already exists.", asked.name),
-                ));
-            }
+            Ok(_) => return Err(exists()),
             Err(LoadError::NotFound(_)) if is_trial => 0,
-            Err(LoadError::NotFound(_)) => self.create(&topic, partitions, &configs).await?,
+            Err(LoadError::NotFound(_)) => {
+                self.create(&topic, partitions, &configs).await?.ok_or_else(exists)?
+            }
             // Clients would try again, were they told that the topic is unknown.
             Err(error @ LoadError::UnknownNamespace(_)) => {
                 return Err(Refusal::new(Code::InvalidTopicException, error));
