@@ -282,7 +282,7 @@ impl Simulation {
         self.world.pass(Duration::from_secs(1));
     }
 
-    /// Only the leader of a classic group notices new partitions. All members rejoin here, whoever that is.
+    /// Only the leader of a classic group notices new partitions. Here every member rejoins, so the leader does too.
     fn grow(&mut self) {
         self.partitions += 1;
         if self.group().is_some_and(|group| group.consumers.is_none()) {
