@@ -15,8 +15,8 @@ use magnetar_common::net::tls::{TlsError, TlsServer};
 use magnetar_common::net::{BindError, Listener};
 use magnetar_common::open_files::Peers;
 use magnetar_common::storage::{SparingStorage, Storage};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 

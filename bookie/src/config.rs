@@ -7,7 +7,7 @@ use std::time::Duration;
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::memory::fitting;
 use magnetar_common::net::tls::TlsConfig;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use crate::journal::JournalDevice;
 

@@ -8,8 +8,8 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
 use magnetar_common::random::SharedRandom;
 use magnetar_common::storage::Storage;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::cookie::Cookie;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::cookie::Cookie;
 
 use crate::bookie::{StartError, Welcome};
 use crate::identity::{self, DataDir, Found, Identity, IdentityError, InstanceId};

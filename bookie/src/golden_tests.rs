@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::checkpoint::{Checkpoint, Encoder, Head, LedgerRow, LogRow};
 use crate::entry_log::{self, Log};

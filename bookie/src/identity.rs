@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use magnetar_common::random::Random;
 use magnetar_common::storage::{DirLock, Storage};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use crate::files;
 

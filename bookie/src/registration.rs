@@ -6,7 +6,7 @@ use std::time::Duration;
 use magnetar_common::bookies::{self, ServiceInfo};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Lease, MetadataError, SharedMetadata};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 

@@ -10,8 +10,8 @@ use bytes::{Buf, BytesMut};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::random::Random;
 use magnetar_common::storage::Storage;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::v2::{Request, Response, encode_request};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::v2::{Request, Response, encode_request};
 
 use crate::bookie::StartError;
 use crate::cookie;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_common::clock::SystemClock;
 use magnetar_common::storage::{MemoryStorage, Storage};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::engine::Add;
 use crate::files::create_afresh;

@@ -7,8 +7,8 @@ use crate::layout;
 use crate::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch};
 use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{
     BookieServiceInfoFormat, bookie_service_info_format::Endpoint,
 };
 use prost::Message;

@@ -2,7 +2,7 @@
 
 use crate::bundles::BundleRange;
 use crate::topic_name::{NamespaceName, TopicName, encode};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 /// Parent of the clusters' records.
 pub const CLUSTERS: &str = "/admin/clusters";

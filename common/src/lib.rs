@@ -28,4 +28,4 @@ pub mod topic_name;
 pub mod usage;
 
 pub use environment::Environment;
-pub use magnetar_proto::ids;
+pub use magnetar_proto_base::ids;

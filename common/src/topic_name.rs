@@ -9,7 +9,7 @@
 //! that range of key hashes. Both are persistent, and share policies, grants and schemas with the regular name: see
 //! [`TopicName::whole`].
 
-use magnetar_proto::checksum;
+use magnetar_proto_base::checksum;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::fmt;
 use std::str::FromStr;

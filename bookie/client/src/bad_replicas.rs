@@ -1,8 +1,8 @@
 //! Reports copies that were read and were damaged. The reader gets another copy; the report is for the
 //! operator.
 
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

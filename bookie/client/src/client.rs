@@ -20,9 +20,9 @@ use magnetar_common::Environment;
 use magnetar_common::bookies::BookieDirectory;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata, version_of_put};
 use magnetar_common::net::tls::TlsClient;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::paths::ledger_path;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -8,11 +8,11 @@ use crate::placement::{self, Needs, PlacementError};
 use crate::protocol::quorum::Quorum;
 use crate::writer::Writer;
 use magnetar_common::metadata::{Expect, MetadataError, Op, Version};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::entry::DigestType;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::entry::DigestType;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::paths::ledger_path;
 use std::collections::BTreeMap;
 
 /// A ledger to be created. It exists once [`put`](Self::put) is applied.

@@ -3,7 +3,7 @@
 use crate::placement::PlacementError;
 use bytes::Bytes;
 use magnetar_common::metadata::MetadataError;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 /// Why a ledger operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

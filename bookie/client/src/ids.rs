@@ -11,7 +11,7 @@
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -7,9 +7,9 @@
 use crate::connection::Context;
 use bytes::{Bytes, BytesMut};
 use magnetar_common::net::Stream;
-use magnetar_proto::bookkeeper::v3::{self, OperationType, Request, Response};
-use magnetar_proto::bookkeeper::{Code, frame};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::v3::{self, OperationType, Request, Response};
+use magnetar_proto_bookkeeper::{Code, frame};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -7,11 +7,11 @@ use crate::error::LedgerError;
 use crate::protocol::fencing::{Answer, FenceMachine, FoundEntry, Progress};
 use crate::protocol::quorum::Quorum;
 use futures::stream::{FuturesUnordered, StreamExt};
-use magnetar_proto::bookkeeper::entry::Digest;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::v2::{Flags, MasterKey};
-use magnetar_proto::bookkeeper::{BookieId, Code, master_key};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::Digest;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::v2::{Flags, MasterKey};
+use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 
 /// The last segment of a ledger, as it was in the given record. Later ensemble changes do not matter.
 pub(crate) struct LastSegment<'a> {

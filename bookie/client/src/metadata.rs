@@ -2,9 +2,9 @@
 
 use crate::error::LedgerError;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata, Version};
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::paths::ledger_path;
 
 /// A record with its version.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use crate::protocol::hedged::Speculation;
 use crate::protocol::slow_bookies::{SlowBookies, SlowConfig};
 use crate::protocol::support::Support;
 use hashbrown::HashMap;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;

@@ -6,9 +6,9 @@ use crate::protocol::quorum::Quorum;
 use crate::replicas::Wanted;
 use crate::view::View;
 use bytes::Bytes;
-use magnetar_proto::bookkeeper::entry::Digest;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::Digest;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::sync::Arc;
 
 /// Reads a ledger. Cheap to clone.

@@ -13,10 +13,10 @@ use crate::reader::Reader;
 use crate::reused_ids;
 use crate::sending::Sending;
 use futures::stream::{FuturesUnordered, StreamExt};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::v2::Flags;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::BTreeMap;
 
 /// Entries probed or being made durable at once. A writer's whole pipeline may have to be recovered.

@@ -9,11 +9,11 @@ use crate::reader::Reader;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use magnetar_proto::bookkeeper::entry::BodyHeader;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::v2::Flags;
-use magnetar_proto::bookkeeper::{BookieId, Code};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::entry::BodyHeader;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::v2::Flags;
+use magnetar_proto_bookkeeper::{BookieId, Code};
 use std::time::Duration;
 
 /// The longest answer that is asked for: what a bookie reads with a few disk accesses, and a buffer that is not held for

@@ -5,11 +5,11 @@ use crate::pool::Pool;
 use crate::protocol::quorum::Slots;
 use crate::protocol::writer::{AddOutcome, PendingEntry, WriterMachine};
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest};
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::v2::{self, Flags, MasterKey};
-use magnetar_proto::bookkeeper::{BookieId, master_key};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest};
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
+use magnetar_proto_bookkeeper::{BookieId, master_key};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 

@@ -1,7 +1,7 @@
 //! What readers know of a ledger: the bookies of its entries, and the last entry that may be read.
 
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 

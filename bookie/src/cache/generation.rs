@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// See the module. It never changes once it is being flushed.

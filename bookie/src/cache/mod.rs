@@ -13,7 +13,7 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 pub(crate) use self::buffers::{Buffers, POOLED_BYTES};
 pub(crate) use self::generation::Generation;

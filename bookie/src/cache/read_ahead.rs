@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::span::Span;
 use crate::cache::POOLED_BYTES;

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::{Found, Key, ReadCache, Span};
 

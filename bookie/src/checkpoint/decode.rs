@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::{Buf, Bytes};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::format::{
     BASE, BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MARKER, Checkpoint, Decoded, FormatError, HEADER_BYTES,

@@ -1,8 +1,8 @@
 //! Encodes a checkpoint's file, or a change to it: see `format`.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::format::{
     BASE, BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MARKER, Head, INCOMPLETE, LAST, MAGIC, VERSION, item,

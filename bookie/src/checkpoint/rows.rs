@@ -9,7 +9,7 @@
 //! `deleted_ms:u64` follows.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 mod flag {
     pub(super) const FENCED: u8 = 1;

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::decode::decode;
 use super::*;
@@ -159,7 +159,7 @@ fn a_newer_version_is_told_apart_from_damage() {
     let mut bytes = BytesMut::from(&checkpoint().encode()[..]);
     bytes[11] = 9;
     assert_eq!(decode(&bytes.clone().freeze()).unwrap_err(), FormatError::Damaged);
-    let crc = magnetar_proto::checksum::crc32c(&bytes[..28]).to_be_bytes();
+    let crc = magnetar_proto_base::checksum::crc32c(&bytes[..28]).to_be_bytes();
     bytes[28..32].copy_from_slice(&crc);
     assert_eq!(decode(&bytes.freeze()).unwrap_err(), FormatError::Newer { version: 9 });
 }

@@ -11,7 +11,7 @@
 //! State: 1 incomplete.
 
 use bytes::{Buf, Bytes};
-use magnetar_proto::checksum::crc32c;
+use magnetar_proto_base::checksum::crc32c;
 
 use super::format::{Checkpoint, FormatError, INCOMPLETE, MAGIC, VERSION};
 use super::rows::{LedgerRow, LogRow};

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::watch;
 
 pub(crate) use self::grpc::GrpcPort;

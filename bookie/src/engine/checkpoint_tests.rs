@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::*;
 use crate::checkpoint::Checkpoint;

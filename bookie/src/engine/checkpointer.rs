@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use magnetar_common::storage::is_full;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::dirs::Dirs;
 use super::disk::Disk;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::checkpoint::{self, Checkpoint, Copies, LogRow};
 use crate::entry_log::{self, Log, OpenError, Run, format};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::{Engine, LEDGERS_PER_TURN, State};
 use crate::index::{Ledger, LogUse};

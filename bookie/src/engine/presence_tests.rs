@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use magnetar_common::storage::RealStorage;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use super::*;
 use crate::identity::{Identity, data_dirs, stamp};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use magnetar_common::storage::{RealStorage, Storage};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::space_report::LedgerReport;
 use crate::entry_log::format::ENTRY_HEADER_BYTES;

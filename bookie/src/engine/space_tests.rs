@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use magnetar_common::storage::{MemoryStorage, Storage};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::*;
 use crate::testing::{KEY, add, body, instance};

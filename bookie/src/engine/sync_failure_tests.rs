@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::*;
 use crate::error::OpenError;

@@ -10,7 +10,7 @@ use crate::journal::Complete;
 use crate::testing::{KEY, add, body, content, files, instance, memory, overwrite};
 use bytes::Bytes;
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 const JOURNAL: &str = "/journal";
 const LEDGERS: &str = "/ledgers";

@@ -6,7 +6,7 @@
 use std::sync::MutexGuard;
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Engine, Lookup, State, is_entry};

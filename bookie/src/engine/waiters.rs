@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::oneshot;
 
 use super::{Engine, Turn};

@@ -18,8 +18,8 @@
 //! known from the checked runs alone, never from a slot.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use magnetar_proto::checksum::{crc32c, crc32c_parts};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::identity::InstanceId;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, DirLock, File, RealStorage, Space, Storage};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::write;
 use crate::testing::instance;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::format::{
     ENTRY_HEADER_BYTES, FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, SLOT_BYTES, decode_entry,

@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, Storage};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::format::{
     ENTRY_HEADER_BYTES, Footer, Run, SLOT_BYTES, VERSION, encode_header, encode_runs, entry_header,

@@ -1,7 +1,7 @@
 //! What is known of one ledger.
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::keys::KeyId;
 use super::runs::Runs;

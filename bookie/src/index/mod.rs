@@ -19,7 +19,7 @@ mod table;
 mod tests;
 mod usage;
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use self::keys::Keys;
 pub(crate) use self::ledger::Ledger;

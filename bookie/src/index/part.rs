@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 
 use crate::entry_log::{Log, Run};
 

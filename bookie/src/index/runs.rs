@@ -1,6 +1,6 @@
 //! Where one ledger's flushed entries lie.
 
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 
 use super::part::{Offsets, Part, Slot};
 use super::usage::Usage;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::ledger::Ledger;
 

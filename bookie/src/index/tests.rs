@@ -1,7 +1,7 @@
 //! What a million ledgers take of memory; run by hand for the figures in the module's comment:
 //! `cargo test --release -p magnetar-bookie --lib million -- --ignored --nocapture`.
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::*;
 

@@ -15,8 +15,8 @@
 //!   begin and end at such places.
 
 use bytes::{Buf, BufMut, Bytes};
-use magnetar_proto::checksum::{crc32c, crc32c_parts};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
+use magnetar_proto_base::ids::LedgerId;
 
 /// Bytes before a record's body.
 pub(crate) const HEADER_BYTES: usize = 29;

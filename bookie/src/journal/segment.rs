@@ -11,7 +11,7 @@
 //! magic and no first sequence. It proves that no record of the segment was written, whatever else the file holds.
 
 use bytes::{Buf, BufMut, BytesMut};
-use magnetar_proto::checksum::crc32c;
+use magnetar_proto_base::checksum::crc32c;
 
 use crate::identity::InstanceId;
 

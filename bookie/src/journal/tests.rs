@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 use magnetar_common::storage::{AlignedBuffer, MemoryStorage, RealStorage, Storage};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::record::Record;
 use super::segment::{HEADER_BYTES, file_name};
@@ -285,7 +285,7 @@ fn a_journal_of_another_bookie_or_a_newer_version_is_refused() {
     let path = dir().join(file_name(1));
     let mut bytes = content(&storage, &path);
     bytes[11] = 2;
-    let crc = magnetar_proto::checksum::crc32c(&bytes[..44]).to_be_bytes();
+    let crc = magnetar_proto_base::checksum::crc32c(&bytes[..44]).to_be_bytes();
     bytes[44..48].copy_from_slice(&crc);
     overwrite(&storage, &path, &bytes);
     assert!(matches!(replayed(&storage, NOTHING), Err(ReplayError::Newer { segment: 1, version: 2 })));

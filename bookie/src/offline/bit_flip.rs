@@ -5,7 +5,7 @@
 //! flipped bit once in 2^32 / (bits of the record) times.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::checksum::crc32c;
+use magnetar_proto_base::checksum::crc32c;
 
 use crate::journal::record::{self, Place, Record};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::inventory::{
     CheckpointState, FileState, IdentityState, Inventory, LogState, Records, RunState, SegmentState,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Buf;
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::inspect::run_state;
 use super::inventory::LedgerState;

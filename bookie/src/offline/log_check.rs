@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::report::{Finding, Verified, Weight, What};
 use super::store::{LogFile, Store};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::store::{LogFile, Store};
 use crate::entry_log::format::temporary_name;

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::bookkeeper::v3::{self, BkPacketHeader};
-use magnetar_proto::bookkeeper::{Code, v2};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::v3::{self, BkPacketHeader};
+use magnetar_proto_bookkeeper::{Code, v2};
 
 use super::Shared;
 use super::outbound::Queue;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v2::encode_response;
-use magnetar_proto::bookkeeper::v3::{self, BkPacketHeader, Response};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v2::encode_response;
+use magnetar_proto_bookkeeper::v3::{self, BkPacketHeader, Response};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::admission::Admission;

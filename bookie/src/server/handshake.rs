@@ -6,7 +6,7 @@
 use bytes::BytesMut;
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::{ADMISSION_TIME, Stream, WriteHalf};
-use magnetar_proto::bookkeeper::v3;
+use magnetar_proto_bookkeeper::v3;
 use tokio::io::AsyncWriteExt;
 
 use super::Shared;

@@ -3,8 +3,8 @@
 //! [`Inbound::space`]).
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::bookkeeper::frame::{Decoder, FrameError, Next, Protocol};
-use magnetar_proto::bookkeeper::v2::PacketError;
+use magnetar_proto_bookkeeper::frame::{Decoder, FrameError, Next, Protocol};
+use magnetar_proto_bookkeeper::v2::PacketError;
 
 use super::batch::Request;
 use super::{v2, v3};

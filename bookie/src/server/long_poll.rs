@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 

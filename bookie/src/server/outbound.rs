@@ -291,9 +291,9 @@ mod tests {
     use std::sync::Arc;
 
     use magnetar_common::budget::ByteBudget;
-    use magnetar_proto::bookkeeper::Code;
-    use magnetar_proto::bookkeeper::v2::{Response, encode_response};
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_bookkeeper::Code;
+    use magnetar_proto_bookkeeper::v2::{Response, encode_response};
 
     use super::*;
 

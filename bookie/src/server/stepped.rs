@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use magnetar_common::clock::SharedClock;
-use magnetar_proto::bookkeeper::v2::{Response, decode_response};
+use magnetar_proto_bookkeeper::v2::{Response, decode_response};
 
 use super::batch::Batch;
 use super::{Durable, Limits, Peer, Shared, v2};

@@ -1,10 +1,10 @@
 //! Requests of protocol version 2.
 
 use bytes::Bytes;
-use magnetar_proto::bookkeeper::entry::BodyHeader;
-use magnetar_proto::bookkeeper::v2::{MasterKey, PacketError, Request as Packet, Response, decode_request};
-use magnetar_proto::bookkeeper::{Code, v3};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::BodyHeader;
+use magnetar_proto_bookkeeper::v2::{MasterKey, PacketError, Request as Packet, Response, decode_request};
+use magnetar_proto_bookkeeper::{Code, v3};
 use prost::Message;
 
 use super::answer::{Answer, ReadOp};

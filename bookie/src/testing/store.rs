@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use magnetar_common::storage::Storage;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::{add, body, instance, metrics};
 use crate::engine::{Add, Disk, Engine, Limits, Lookup};

@@ -8,8 +8,8 @@ use magnetar_bookie::control_api::{
     ListLedgersRequest, ListLogsRequest, SetReadOnlyRequest, State, TriggerGcRequest,
 };
 use magnetar_bookie::{Bookie, Config};
-use magnetar_proto::bookkeeper;
-use magnetar_proto::bookkeeper::v2::Response;
+use magnetar_proto_bookkeeper as bookkeeper;
+use magnetar_proto_bookkeeper::v2::Response;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::health_check_response::ServingStatus;

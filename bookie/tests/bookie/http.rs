@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use magnetar_bookie::{Bookie, Config};
 use magnetar_common::clock::{Clock, ManualClock};
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v2::{Flags, Response};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v2::{Flags, Response};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

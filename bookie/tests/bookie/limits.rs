@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use magnetar_bookie::Config;
 use magnetar_common::clock::ManualClock;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v2::{self, Flags, Response};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v2::{self, Flags, Response};
 use tokio::net::TcpStream;
 
 use crate::support::*;

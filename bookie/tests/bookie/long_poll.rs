@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use magnetar_bookie::Bookie;
 use magnetar_common::clock::{Clock, ManualClock};
-use magnetar_proto::bookkeeper::v3::{
+use magnetar_proto_bookkeeper::v3::{
     self, OperationType, ReadRequest, ReadResponse, WriteLacRequest, read_request, request_header,
 };
-use magnetar_proto::bookkeeper::{Code, v2};
+use magnetar_proto_bookkeeper::{Code, v2};
 
 use crate::support::*;
 

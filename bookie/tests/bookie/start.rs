@@ -11,9 +11,9 @@ use magnetar_common::clock::ManualClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MemoryStore, SharedMetadata};
 use magnetar_common::storage::Storage;
-use magnetar_proto::bookkeeper::v2::Response;
-use magnetar_proto::bookkeeper::{BookieId, Code, paths};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::v2::Response;
+use magnetar_proto_bookkeeper::{BookieId, Code, paths};
 
 fn identity_error(result: Result<Bookie, StartError>) -> IdentityError {
     match result.err() {

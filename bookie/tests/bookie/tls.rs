@@ -7,10 +7,10 @@ use magnetar_bookie::{Bookie, Config};
 use magnetar_common::bookies::BookieDirectory;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::TlsConfig;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::metadata_format::BookieServiceInfoFormat;
-use magnetar_proto::bookkeeper::v2::Response;
-use magnetar_proto::bookkeeper::v3::{self, OperationType, ReadRequest, request_header};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::metadata_format::BookieServiceInfoFormat;
+use magnetar_proto_bookkeeper::v2::Response;
+use magnetar_proto_bookkeeper::v3::{self, OperationType, ReadRequest, request_header};
 use prost::Message;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio_rustls::rustls::crypto::ring;
@@ -110,7 +110,7 @@ async fn upgraded(bookie: &Bookie, tls: Arc<ClientConfig>) -> std::io::Result<Cl
 async fn adds(client: &mut Client, entry: u64) -> bool {
     client.try_send_v2(&add(1, entry)).await;
     let Some(frame) = client.frame().await else { return false };
-    let answer = magnetar_proto::bookkeeper::v2::decode_response(frame).unwrap();
+    let answer = magnetar_proto_bookkeeper::v2::decode_response(frame).unwrap();
     matches!(answer, Response::Add { code: Code::Ok, .. })
 }
 
@@ -220,7 +220,7 @@ async fn requests_sent_along_with_the_one_for_tls_end_the_connection() {
     let mut client = Client::connect(&bookie).await;
     let mut bytes = bytes::BytesMut::new();
     v3::encode(&start_tls(), &mut bytes);
-    magnetar_proto::bookkeeper::v2::encode_request(&add(1, 0), &mut bytes);
+    magnetar_proto_bookkeeper::v2::encode_request(&add(1, 0), &mut bytes);
     client.send(&bytes).await;
     while client.frame().await.is_some() {}
     let mut other = Client::connect(&bookie).await;

@@ -1,13 +1,13 @@
 //! A bookie as its clients see it: both protocol versions over a real socket, restarts, and misbehaviour.
 
 use crate::support::*;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v2::{Flags, Request, Response};
-use magnetar_proto::bookkeeper::v3::{
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v2::{Flags, Request, Response};
+use magnetar_proto_bookkeeper::v3::{
     self, AddRequest, ForceLedgerRequest, GetBookieInfoRequest, GetListOfEntriesOfLedgerRequest,
     OperationType, ReadLacRequest, ReadRequest, WriteLacRequest, read_request, request_header,
 };
-use magnetar_proto::ids::{EntryId, LedgerId};
 use prost::Message;
 
 fn added(code: Code, ledger: u64, entry: u64) -> Response {
@@ -340,7 +340,7 @@ async fn what_came_before_a_bad_frame_is_still_stored() {
     let bookie = world.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     let mut bytes = bytes::BytesMut::new();
-    magnetar_proto::bookkeeper::v2::encode_request(&add(1, 0), &mut bytes);
+    magnetar_proto_bookkeeper::v2::encode_request(&add(1, 0), &mut bytes);
     bytes.extend_from_slice(&[0xff; 8]);
     client.send(&bytes).await;
     while client.frame().await.is_some() {}

@@ -8,12 +8,12 @@ use std::cell::Cell;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_bookie::fuzzing::{Decoded, decode};
-use magnetar_proto::bookkeeper::v2::{self, Flags};
-use magnetar_proto::bookkeeper::v3::{
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::v2::{self, Flags};
+use magnetar_proto_bookkeeper::v3::{
     self, AddRequest, AuthMessage, ForceLedgerRequest, GetBookieInfoRequest, GetListOfEntriesOfLedgerRequest,
     OperationType, ReadLacRequest, ReadRequest, WriteLacRequest, request_header,
 };
-use magnetar_proto::ids::{EntryId, LedgerId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use magnetar_bookie::{Bookie, Config, StartError, Welcome};
 use magnetar_common::Environment;
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use tempfile::TempDir;
 
 type Configure = Box<dyn Fn(&mut Config) + Send + Sync>;

@@ -132,8 +132,8 @@ mod tests {
     use super::*;
     use crate::protocol::writer::AddOutcome;
     use bytes::Bytes;
-    use magnetar_proto::bookkeeper::v2::Flags;
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_bookkeeper::v2::Flags;
     use tokio::sync::mpsc;
 
     const AT: Duration = Duration::from_secs(1);

@@ -2,9 +2,9 @@
 
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v2::{self, Flags, MasterKey, Request};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey, Request};
 use tokio::sync::{mpsc, oneshot};
 
 /// What a pending entry takes besides its payload: its head, and its place in queues and tables.

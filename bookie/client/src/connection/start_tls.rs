@@ -4,8 +4,8 @@
 use bytes::BytesMut;
 use magnetar_common::net::Stream;
 use magnetar_common::net::tls::TlsClient;
-use magnetar_proto::bookkeeper::frame;
-use magnetar_proto::bookkeeper::v3::{self, OperationType, Request, StartTlsRequest, StatusCode};
+use magnetar_proto_bookkeeper::frame;
+use magnetar_proto_bookkeeper::v3::{self, OperationType, Request, StartTlsRequest, StatusCode};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

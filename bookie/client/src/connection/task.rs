@@ -4,7 +4,7 @@ use super::live::Live;
 use super::request::Outgoing;
 use super::{Context, Shared};
 use magnetar_common::net::Stream;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,7 @@
 
 use super::topology::Topology;
 use bytes::Bytes;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

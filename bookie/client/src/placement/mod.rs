@@ -24,8 +24,8 @@ use crate::client::{Client, LedgerOptions};
 use crate::protocol::quorum::Slots;
 use bytes::Bytes;
 use magnetar_common::bookies::ServiceInfo;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use std::collections::BTreeMap;
 
 /// How copies are placed.

@@ -6,7 +6,7 @@
 
 use super::location::Location;
 use super::weights::{Chance, capped};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which candidates will do.

@@ -4,7 +4,7 @@
 use crate::connection::Context;
 use crate::info;
 use hashbrown::HashMap;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 

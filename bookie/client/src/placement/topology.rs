@@ -4,7 +4,7 @@
 use super::location::Location;
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Watch};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

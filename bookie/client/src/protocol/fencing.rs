@@ -6,7 +6,7 @@
 
 use super::quorum::{Quorum, Slots};
 use bytes::Bytes;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 
 /// What a bookie said to a fencing read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

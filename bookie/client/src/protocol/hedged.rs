@@ -4,7 +4,7 @@
 //! of the reads: if all bookies are slow, asking twice would double the load.
 
 use super::quorum::Quorum;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use std::time::Duration;
 
 /// Reads whose latency is remembered: when so many have come, all counts are halved.

@@ -1,6 +1,6 @@
 //! Quorum arithmetic: the bookies of an entry, and how many answers are enough.
 
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use std::hash::{Hash, Hasher};
 
 /// Ensemble (E), write quorum (Qw) and ack quorum (Qa), with E >= Qw >= Qa >= 1.

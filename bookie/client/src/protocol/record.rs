@@ -4,9 +4,9 @@
 //! A function returns the record to write, or `None` if the change is there already. So a write whose outcome
 //! is unknown is settled by reading the record and deciding again.
 
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 
 /// The record says that the ledger is not the caller's to change (any more).
@@ -94,7 +94,7 @@ pub fn change_ensemble(
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use magnetar_proto::bookkeeper::entry::DigestType;
+    use magnetar_proto_bookkeeper::entry::DigestType;
 
     fn bookies(names: &str) -> Vec<BookieId> {
         names.split(' ').map(|name| BookieId::new(name).expect("an id")).collect()

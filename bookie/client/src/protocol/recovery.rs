@@ -12,7 +12,7 @@
 use super::fencing::{Answer, FenceMachine, Probe, ProbeMachine, Progress};
 use super::quorum::{Quorum, Slots};
 use super::writer::{self, PendingEntry, WriterFailure, WriterMachine};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
 
 /// What the shell must do.

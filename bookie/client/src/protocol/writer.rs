@@ -15,7 +15,7 @@
 
 use super::quorum::{Quorum, Slots};
 use bytes::Bytes;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
 
 /// How one add ended at one bookie.

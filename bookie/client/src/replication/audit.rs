@@ -10,7 +10,7 @@
 //! vanish together. This does not: a rack that loses its power for a minute must not cause a copy of all it
 //! holds.
 
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -10,11 +10,11 @@ use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use magnetar_common::rate_limiter::RateLimiter;
-use magnetar_proto::bookkeeper::entry::Digest;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::v2::{self, Flags, MasterKey};
-use magnetar_proto::bookkeeper::{BookieId, Code, master_key};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::Digest;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
+use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 use std::sync::Mutex;
 use tokio::sync::mpsc;
 

@@ -10,8 +10,8 @@ use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use hashbrown::HashSet;
 use magnetar_common::rate_limiter::RateLimiter;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

@@ -7,9 +7,9 @@ use super::walk::Walk;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::LedgerState;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerState;
 use std::collections::BTreeSet;
 
 /// Ledgers shown of those that are left.

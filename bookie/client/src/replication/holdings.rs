@@ -5,7 +5,7 @@
 
 use crate::protocol::quorum::Quorum;
 use bytes::{Buf, Bytes};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 
 const HEADER_BYTES: usize = 64;
 const GROUP_BYTES: usize = 24;

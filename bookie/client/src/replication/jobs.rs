@@ -3,7 +3,7 @@
 //!
 //! A ledger that cannot be repaired waits longer each time and does not hold up the others.
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

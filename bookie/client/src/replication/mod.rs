@@ -45,7 +45,7 @@ use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_common::shutdown::Signal;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::fmt;
 
 /// Ids listed in the error.

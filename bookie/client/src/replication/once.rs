@@ -6,7 +6,7 @@ use super::queue::Queue;
 use super::worker::Worker;
 use crate::client::Client;
 use magnetar_common::metadata::MetadataError;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 //! Never replaces a bookie in a segment whose end is not settled: there only a recovery can tell which
 //! entries exist.
 
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
 /// Whether a bookie has the copies that the record says it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub fn replaced(record: &LedgerMetadata, fragment: &Fragment, by: &BookieId) -> 
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use magnetar_proto::bookkeeper::entry::DigestType;
+    use magnetar_proto_bookkeeper::entry::DigestType;
     use std::collections::BTreeMap;
 
     fn id(name: &str) -> BookieId {

@@ -3,9 +3,9 @@
 //! A mark is removed only at the version that was read before the repair, so that a newer mark is not lost.
 
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Version, Watch};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::underreplication::{self as layout, Mark};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::underreplication::{self as layout, Mark};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -12,8 +12,8 @@ use crate::client::Client;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::collections::BTreeSet;
 
 /// Parent of the confirmed losses. Each holds the cookie of the lost data, and does not apply to later data

@@ -15,9 +15,9 @@ use crate::last_segment::LastSegment;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::metadata::MetadataError;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeSet;
 
 /// Ledgers settled at once: a cluster of many topics has as many open ledgers.

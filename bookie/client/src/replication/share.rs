@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use magnetar_common::bookies::Bookies;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::BookieId;
 
 /// Up to so many bookies may all follow every change of the marks.
 const FEW: u32 = 8;

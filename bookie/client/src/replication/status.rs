@@ -3,9 +3,9 @@
 use super::drain;
 use super::queue::Queue;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::underreplication::{Mark, leader_path};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::underreplication::{Mark, leader_path};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

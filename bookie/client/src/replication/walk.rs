@@ -4,9 +4,9 @@
 use super::share::Share;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::paths::{ROOT, parse_ledger_path};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 use std::time::Duration;
 
 /// Records read at once.
@@ -77,11 +77,11 @@ mod tests {
     use bytes::Bytes;
     use magnetar_common::clock::SystemClock;
     use magnetar_common::metadata::{Expect, MemoryStore};
-    use magnetar_proto::bookkeeper::BookieId;
-    use magnetar_proto::bookkeeper::entry::DigestType;
-    use magnetar_proto::bookkeeper::metadata_format::LedgerState;
-    use magnetar_proto::bookkeeper::paths::ledger_path;
-    use magnetar_proto::ids::EntryId;
+    use magnetar_proto_base::ids::EntryId;
+    use magnetar_proto_bookkeeper::BookieId;
+    use magnetar_proto_bookkeeper::entry::DigestType;
+    use magnetar_proto_bookkeeper::metadata_format::LedgerState;
+    use magnetar_proto_bookkeeper::paths::ledger_path;
     use std::collections::BTreeMap;
     use std::sync::Arc;
 

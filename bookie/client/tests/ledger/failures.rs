@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, append, confirmed, options, payload, payloads, rea
 use crate::silent::Silent;
 use magnetar_common::Environment;
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions, Writer};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use std::time::Duration;
 
 /// Every entry on every bookie of the ensemble before it is acknowledged.

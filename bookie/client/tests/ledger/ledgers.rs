@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, append, failure, options, payload, payloads, read_all};
 use magnetar_ledger::LedgerError;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_entries_are_read_back_before_and_after_closing() {

@@ -8,10 +8,10 @@ use magnetar_common::metadata::Expect;
 use magnetar_common::{Environment, layout};
 use magnetar_ledger::replication::{AutoRecovery, Settings, names, readmission};
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions};
-use magnetar_proto::bookkeeper::entry::BodyHeader;
-use magnetar_proto::bookkeeper::metadata_format::LedgerState;
-use magnetar_proto::bookkeeper::underreplication::{Mark, mark_path};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::entry::BodyHeader;
+use magnetar_proto_bookkeeper::metadata_format::LedgerState;
+use magnetar_proto_bookkeeper::underreplication::{Mark, mark_path};
 use magnetar_test_bookies::Bookies;
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ async fn what_was_said_of_lost_data_holds_for_these_data_only() {
     cluster.lose_disk(0);
     let client = Cluster::client(&cluster.metadata).await;
     assert!(matches!(readmission::readmit(&client, &bookie).await, Ok(None)));
-    let stranger = magnetar_proto::bookkeeper::BookieId::new("stranger").expect("an id");
+    let stranger = magnetar_proto_bookkeeper::BookieId::new("stranger").expect("an id");
     let unknown = readmission::allow(&cluster.metadata, &stranger).await.expect_err("unknown");
     assert!(unknown.to_string().ends_with("it knows bookie-0, bookie-1, bookie-2"), "{unknown}");
     assert!(names::cookie(&cluster.metadata, &bookie).await.is_ok());

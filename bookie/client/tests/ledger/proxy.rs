@@ -3,7 +3,7 @@
 use magnetar_common::bookies::{ServiceInfo, register};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::metadata::{Lease, SharedMetadata};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, append, options, payload, payloads, read_all};
 use crate::proxy::{BATCH_READ, READ};
 use magnetar_ledger::{LedgerError, LedgerOptions};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

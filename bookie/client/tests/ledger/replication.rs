@@ -8,11 +8,11 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, SharedMetadata};
 use magnetar_ledger::replication::{AutoRecovery, Damaged, Settings, drain, rejoin, status};
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::bookkeeper::underreplication::{Mark, mark_path};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::paths::ledger_path;
+use magnetar_proto_bookkeeper::underreplication::{Mark, mark_path};
 use magnetar_test_bookies::Bookies;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -74,7 +74,7 @@ pub(crate) async fn assert_complete(cluster: &Cluster, ledger: LedgerId) -> Ledg
     let LedgerState::Closed { last_entry, .. } = record.state else { panic!("not closed: {record:?}") };
     let (size, copies) = (u64::from(record.ensemble_size), u64::from(record.write_quorum));
     for entry in 0..last_entry.map_or(0, |last| last.0 + 1) {
-        let ensemble = record.ensemble_of(magnetar_proto::ids::EntryId(entry));
+        let ensemble = record.ensemble_of(magnetar_proto_base::ids::EntryId(entry));
         for slot in (entry..entry + copies).map(|slot| (slot % size) as usize) {
             let number: usize = ensemble[slot].as_str()["bookie-".len()..].parse().expect("a number");
             until("every copy", async || cluster.holds(number, ledger, entry).await).await;
@@ -356,7 +356,7 @@ async fn an_entry_that_a_bookie_finds_damaged_gets_a_good_copy_from_the_others()
     cluster.damage(0, b"entry 17");
     cluster.start_bookie(0).await;
     assert!(!cluster.holds(0, ledger, 17).await, "damaged");
-    let entry = magnetar_proto::ids::EntryId(17);
+    let entry = magnetar_proto_base::ids::EntryId(17);
     let copies = Arc::new(AtomicU64::new(1));
     let found = copies.clone();
     let damaged: Damaged = Box::new(move || {

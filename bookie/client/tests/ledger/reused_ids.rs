@@ -4,8 +4,8 @@ use crate::cluster::{Cluster, append, confirmed, failure, options, payload, payl
 use bytes::Bytes;
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::{Client, LedgerError, LedgerOptions, Writer};
-use magnetar_proto::bookkeeper::entry::BodyHeader;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::BodyHeader;
 
 fn foreign(number: u64) -> Bytes {
     Bytes::from(format!("another ledger's entry {number}"))
@@ -105,7 +105,7 @@ async fn with_a_namesake(cluster: &Cluster, options: LedgerOptions) -> Writer {
 /// The payloads of a ledger up to there, and this one after them.
 async fn give(
     cluster: &Cluster,
-    bookie: &magnetar_proto::bookkeeper::BookieId,
+    bookie: &magnetar_proto_bookkeeper::BookieId,
     ledger_id: LedgerId,
     entry: u64,
     payload: &[u8],

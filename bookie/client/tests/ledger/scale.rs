@@ -15,11 +15,11 @@ use magnetar_common::{Environment, layout};
 use magnetar_ledger::placement::{Candidate, Location, PlacementPolicy, RackRule, Slot, Trust, place};
 use magnetar_ledger::replication::{AutoRecovery, Settings};
 use magnetar_ledger::{Client, ClientConfig};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::entry::DigestType;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::entry::DigestType;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_test_bookies::Bookies;
 use tokio::sync::Notify;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use magnetar_common::Environment;
 use magnetar_ledger::protocol::slow_bookies::SlowConfig;
 use magnetar_ledger::{Client, ClientConfig, Event, LedgerError, LedgerOptions, Writer};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use std::time::Duration;
 
 /// As the default, but quick to judge and quick to forgive.

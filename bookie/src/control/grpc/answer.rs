@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use tonic::Status;
 
 use crate::control_api::{Ledger, LedgerDir, Log};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use tonic::{Request, Response, Status};
 
 use super::{answer, drain, space};

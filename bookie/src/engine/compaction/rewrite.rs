@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::Arc;
 
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::checkpoint::LogRow;
 use crate::engine::disk::OpenLog;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use magnetar_common::storage::{DirLock, File, MemoryStorage, Space, Storage, Unsynced};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::CompactError;
 use crate::engine::Engine;

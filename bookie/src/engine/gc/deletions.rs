@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 
 use magnetar_common::metadata::WatchEvent;
-use magnetar_proto::bookkeeper::paths::parse_ledger_path;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::paths::parse_ledger_path;
 use tokio::sync::Notify;
 
 #[derive(Debug, Default)]

@@ -23,8 +23,8 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
-use magnetar_proto::bookkeeper::paths::{self, ledger_path};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::paths::{self, ledger_path};
 use tokio::sync::Notify;
 
 use self::deletions::Deletions;

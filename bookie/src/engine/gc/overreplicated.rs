@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::metadata::Version;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::bookkeeper::underreplication::lock_path;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::paths::ledger_path;
+use magnetar_proto_bookkeeper::underreplication::lock_path;
 
 use super::removal::Holding;
 use super::{Collector, NoProof, READS_MAX};

@@ -1,6 +1,6 @@
 //! The engine's part: forgets ledgers, and removes logs that hold no live entry.
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use crate::engine::disk::OpenLog;
 use crate::engine::flush::Progress;

@@ -10,11 +10,11 @@ use magnetar_common::metadata::{
     Expect, Lease, MemoryStore, MetadataStore, Op, Result as MetadataResult, Value, Version, Watch,
 };
 use magnetar_common::storage::{MemoryStorage, Storage};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::cookie::Cookie;
-use magnetar_proto::bookkeeper::entry::DigestType;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::cookie::Cookie;
+use magnetar_proto_bookkeeper::entry::DigestType;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
 use super::overreplicated::QUIET;
 use super::*;

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use magnetar_common::clock::{Clock, ManualClock};
 use magnetar_common::storage::{MemoryStorage, Storage};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::*;
 use crate::engine::background::Background;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use magnetar_common::storage::File;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::*;
 use crate::entry_log::format::{FOOTER_BYTES, HEADER_BYTES, file_name};

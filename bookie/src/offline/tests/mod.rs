@@ -11,8 +11,8 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
 
 use super::{Dirs, Finding, Verified, verify};
 use crate::engine::{Disk, Engine, Limits, Lookup, Turn};

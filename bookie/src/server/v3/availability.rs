@@ -8,7 +8,7 @@
 //! One run of entries is a group with one start and period 0. Big-endian.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 
 const HEADER_BYTES: usize = 64;
 const GROUP_BYTES: usize = 24;

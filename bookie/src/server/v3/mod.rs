@@ -6,13 +6,13 @@ pub(super) mod response;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::entry::BodyHeader;
-use magnetar_proto::bookkeeper::v3::{
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::entry::BodyHeader;
+use magnetar_proto_bookkeeper::v3::{
     AddRequest, BkPacketHeader, OperationType, ProtocolVersion, ReadRequest, Request as Packet,
     WriteLacRequest, add_request, decode_request, read_request, response_header,
 };
-use magnetar_proto::ids::{EntryId, LedgerId};
 
 use super::Shared;
 use super::answer::{Answer, ReadOp};

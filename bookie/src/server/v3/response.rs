@@ -1,13 +1,13 @@
 //! Answers of protocol version 3: each repeats its code inside, where clients look.
 
 use bytes::Bytes;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v3::{
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v3::{
     AddResponse, BkPacketHeader, ForceLedgerResponse, GetBookieInfoResponse,
     GetListOfEntriesOfLedgerResponse, ReadLacResponse, ReadResponse, Request, Response, StartTlsResponse,
     WriteLacResponse,
 };
-use magnetar_proto::ids::{EntryId, LedgerId};
 
 use crate::server::answer::Answer;
 use crate::server::v2::no_authentication;

@@ -1,11 +1,6 @@
-//! Generates the protobuf messages. `$PROTOC` (set in .cargo/config.toml) names the compiler; see the script `protoc`.
+//! Generates the protobuf messages. `$PROTOC` (set in .cargo/config.toml) names the compiler; see `proto/protoc`.
 
-const SCHEMAS: [&str; 4] = [
-    "schema/pulsar.proto",
-    "schema/managed_ledger.proto",
-    "schema/bookkeeper.proto",
-    "schema/ledger_metadata.proto",
-];
+const SCHEMAS: [&str; 2] = ["../schema/pulsar.proto", "../schema/managed_ledger.proto"];
 
 /// Bodies so large, and so rare, that every other command would pay for them with a bigger enum.
 const BOXED: [&str; 10] = [
@@ -31,5 +26,5 @@ fn main() -> std::io::Result<()> {
     for field in BOXED {
         config.boxed(format!(".magnetar.pulsar.BaseCommand.body.{field}"));
     }
-    config.compile_protos(&SCHEMAS, &["schema"])
+    config.compile_protos(&SCHEMAS, &["../schema"])
 }

@@ -10,8 +10,8 @@ use bytes::{Buf, Bytes};
 use hmac::{Hmac, KeyInit, Mac};
 use sha1::{Digest as _, Sha1};
 
-use crate::checksum::{crc32_parts, crc32c_parts};
-use crate::ids::{EntryId, LedgerId};
+use magnetar_proto_base::checksum::{crc32_parts, crc32c_parts};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 /// Bytes in front of the digest.
 pub const HEADER_BYTES: usize = 32;

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use super::api::{BrokerEntryMetadata, MessageMetadata};
-use crate::checksum::crc32c;
+use magnetar_proto_base::checksum::crc32c;
 
 /// Announces a checksum.
 pub const MAGIC_CHECKSUM: u16 = 0x0e01;

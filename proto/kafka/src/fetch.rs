@@ -130,8 +130,8 @@ mod tests {
     };
 
     use super::*;
-    use crate::kafka::record::Record;
-    use crate::kafka::{Api, text};
+    use crate::record::Record;
+    use crate::{Api, text};
 
     #[test]
     fn every_version_is_written_as_the_crate_writes_it_and_no_large_batch_is_copied() {

@@ -2,12 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::read_buffer::{split_frame, take_frame};
+use magnetar_proto_base::read_buffer::{split_frame, take_frame};
 
-pub use crate::read_buffer::{FrameTooLarge as FrameError, Next};
+pub use magnetar_proto_base::read_buffer::{FrameTooLarge as FrameError, Next};
 
 /// Largest frame unless configured otherwise: what Pulsar sets on both sides, 5 MiB of message and 10 KiB around it.
-pub const MAX_FRAME_SIZE: usize = crate::pulsar::frame::MAX_FRAME_SIZE;
+pub const MAX_FRAME_SIZE: usize = 5 * 1024 * 1024 + 10 * 1024;
 
 /// Splits a connection's bytes into frames. Holds no bytes itself: what is incomplete stays in the caller's buffer.
 #[derive(Clone, Debug)]

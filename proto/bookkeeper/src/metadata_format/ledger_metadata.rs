@@ -7,9 +7,9 @@ use prost::Message;
 
 use super::generated::LedgerMetadataFormat;
 use super::generated::ledger_metadata_format::{CMetadataMapEntry, DigestType as WireDigest, Segment, State};
-use crate::bookkeeper::BookieId;
-use crate::bookkeeper::entry::DigestType;
-use crate::ids::EntryId;
+use crate::BookieId;
+use crate::entry::DigestType;
+use magnetar_proto_base::ids::EntryId;
 
 const HEADER_START: &[u8] = b"BookieMetadataFormatVersion\t";
 

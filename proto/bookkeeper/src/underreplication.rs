@@ -6,7 +6,7 @@
 
 use super::cookie::{parse_line, put_line};
 use super::paths::ROOT;
-use crate::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use std::collections::BTreeSet;
 
 /// The record that tells how marks are laid out.

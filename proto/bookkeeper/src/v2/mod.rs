@@ -10,7 +10,7 @@ mod response;
 use bytes::{Buf, Bytes};
 
 use super::entry::MASTER_KEY_BYTES;
-use crate::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 pub use request::{Request, decode_request, encode_add_header, encode_request};
 pub use response::{

@@ -82,7 +82,7 @@ mod tests {
     use wire::generated::produce_request::{PartitionProduceData, ProduceRequestData, TopicProduceData};
 
     use super::*;
-    use crate::kafka::text;
+    use crate::text;
 
     #[test]
     fn every_version_is_read_as_the_crate_writes_it_up_to_the_limit() {

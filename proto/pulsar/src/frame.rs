@@ -11,9 +11,9 @@ use prost::Message;
 
 use super::api::BaseCommand;
 use super::command::{Command, kind};
-use crate::read_buffer::{PREFIX_BYTES, take_frame};
+use magnetar_proto_base::read_buffer::{PREFIX_BYTES, take_frame};
 
-pub use crate::read_buffer::FrameTooLarge;
+pub use magnetar_proto_base::read_buffer::FrameTooLarge;
 
 /// Largest message (metadata and payload) that a broker takes unless told otherwise; announced in CONNECTED.
 pub const MAX_MESSAGE_SIZE: usize = 5 * 1024 * 1024;

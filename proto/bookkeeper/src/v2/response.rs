@@ -14,8 +14,8 @@ use super::{
     ADD, AUTH, BATCH_READ, CODE_BYTES, Flags, HEADER_BYTES, IDS_BYTES, PacketError, READ, REQUEST_ID_BYTES,
     header, prefix, take_entry, take_entry_or_newest, take_header, take_i32, take_i64, take_ledger,
 };
-use crate::bookkeeper::Code;
-use crate::ids::{EntryId, LedgerId};
+use crate::Code;
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 /// In front of each entry of a batch.
 const SIZE_BYTES: usize = 4;

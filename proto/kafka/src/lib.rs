@@ -2,6 +2,9 @@
 //!
 //! Called by the broker. It is the only place that names the codec crate. Produce requests and Fetch responses, which carry
 //! payloads, are read and written here; all other messages are the crate's. It must never know about sessions.
+//!
+//! This crate is internal. Programs use it as `magnetar_proto::kafka`.
+#![warn(missing_docs)]
 
 mod api;
 pub mod batch;

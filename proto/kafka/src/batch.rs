@@ -10,7 +10,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::record::{self, Record};
-use crate::checksum::crc32c;
+use magnetar_proto_base::checksum::crc32c;
 
 /// Bytes in front of the records.
 pub const HEADER_BYTES: usize = 61;

@@ -2,6 +2,9 @@
 //!
 //! Called by the bookie, by the ledger client and by the bookie directory. It must never know what a ledger's state is or
 //! whether a quorum was reached: it only turns bytes into requests, responses and records.
+//!
+//! This crate is internal. Programs use it as `magnetar_proto::bookkeeper`.
+#![warn(missing_docs)]
 
 pub mod bookie_id;
 pub mod code;

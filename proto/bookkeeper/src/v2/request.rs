@@ -13,8 +13,8 @@ use super::{
     ADD, AUTH, BATCH_READ, Flags, HEADER_BYTES, IDS_BYTES, MasterKey, PacketError, READ, header, prefix,
     take_entry, take_entry_or_newest, take_header, take_i32, take_i64, take_ledger,
 };
-use crate::bookkeeper::entry::{BodyHeader, MASTER_KEY_BYTES};
-use crate::ids::{EntryId, LedgerId};
+use crate::entry::{BodyHeader, MASTER_KEY_BYTES};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 const BATCH_LIMITS_BYTES: usize = 8 + 4 + 8;
 
@@ -25,7 +25,7 @@ pub enum Request {
     Add {
         /// Proof of being the ledger's writer.
         master_key: MasterKey,
-        /// The entry's body, to be stored as it is; see [`crate::bookkeeper::entry`]. At least as long as its header.
+        /// The entry's body, to be stored as it is; see [`crate::entry`]. At least as long as its header.
         body: Bytes,
         /// From the body.
         ledger_id: LedgerId,

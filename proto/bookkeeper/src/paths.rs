@@ -1,6 +1,6 @@
 //! The keys of ledgers in the metadata store.
 
-use crate::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 /// Root of everything that BookKeeper keeps in the metadata store.
 pub const ROOT: &str = "/ledgers";

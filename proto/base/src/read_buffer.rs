@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 /// Width of the big-endian length prefix, which does not count itself.
-pub(crate) const PREFIX_BYTES: usize = 4;
+pub const PREFIX_BYTES: usize = 4;
 
 /// Room to offer the next read when no frame is half received: many small frames then arrive with one system call.
 const READ_CHUNK_BYTES: usize = 32 * 1024;
@@ -31,7 +31,7 @@ pub enum Next {
 }
 
 /// Takes the next frame from `buf`; makes no room for what is missing.
-pub(crate) fn split_frame(buf: &mut BytesMut, max: usize) -> Result<Next, FrameTooLarge> {
+pub fn split_frame(buf: &mut BytesMut, max: usize) -> Result<Next, FrameTooLarge> {
     let Some(prefix) = buf.first_chunk::<PREFIX_BYTES>() else { return Ok(Next::Missing(0)) };
     let size = u32::from_be_bytes(*prefix) as usize;
     if size > max {
@@ -48,7 +48,7 @@ pub(crate) fn split_frame(buf: &mut BytesMut, max: usize) -> Result<Next, FrameT
 
 /// Takes the next frame, without its prefix, as a slice of `buf`. `None`: more bytes are needed, and `buf` has room for
 /// them: for the rest of the announced frame, which is at most `max`, or for a chunk.
-pub(crate) fn take_frame(buf: &mut BytesMut, max: usize) -> Result<Option<Bytes>, FrameTooLarge> {
+pub fn take_frame(buf: &mut BytesMut, max: usize) -> Result<Option<Bytes>, FrameTooLarge> {
     match split_frame(buf, max)? {
         Next::Frame(frame) => Ok(Some(frame)),
         Next::Missing(bytes) => {

@@ -3,6 +3,9 @@
 //!
 //! Called by the broker, by our client, and by readers of entries. It must never know about sessions: which
 //! command is allowed when, and what an id refers to, is the caller's business.
+//!
+//! This crate is internal. Programs use it as `magnetar_proto::pulsar`.
+#![warn(missing_docs)]
 
 pub mod batch;
 pub mod command;
