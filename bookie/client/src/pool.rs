@@ -7,8 +7,9 @@ use crate::protocol::slow_bookies::{SlowBookies, SlowConfig};
 use crate::protocol::support::Support;
 use hashbrown::HashMap;
 use magnetar_proto_bookkeeper::BookieId;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -132,12 +133,12 @@ impl Pool {
     /// When a second replica is worth asking: for reads of one entry, or of many.
     pub(crate) fn speculation(&self, batch: bool) -> MutexGuard<'_, Speculation> {
         let speculation = if batch { &self.shared.batch_reads } else { &self.shared.single_reads };
-        speculation.lock().unwrap_or_else(PoisonError::into_inner)
+        speculation.lock()
     }
 
     /// Which bookies are slow. The lock is held for a look.
     pub(crate) fn slow(&self) -> MutexGuard<'_, SlowBookies<BookieId>> {
-        self.shared.slow.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.slow.lock()
     }
 
     /// Changes when writers should look which of their bookies are slow.
@@ -189,7 +190,7 @@ impl Pool {
     }
 
     fn members(&self) -> MutexGuard<'_, HashMap<BookieId, Member>> {
-        self.shared.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.members.lock()
     }
 
     fn with_member<T>(&self, bookie: &BookieId, look: impl FnOnce(&mut Member) -> T) -> T {

@@ -15,9 +15,10 @@ use magnetar_proto_bookkeeper::entry::Digest;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::Flags;
 use magnetar_proto_bookkeeper::{BookieId, Code};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A bookie that takes longer to answer is not chosen.
@@ -73,7 +74,7 @@ impl ReusedIds {
     }
 
     fn remembered(&self) -> MutexGuard<'_, BTreeMap<LedgerId, Arc<[BookieId]>>> {
-        self.fit.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fit.lock()
     }
 }
 

@@ -2,8 +2,9 @@
 
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 /// Written by the ledger's writer while there is one in this process, read by readers.
 pub(crate) struct View {
@@ -24,11 +25,11 @@ impl View {
     }
 
     pub(crate) fn record(&self) -> Arc<LedgerMetadata> {
-        self.record.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.record.read().clone()
     }
 
     pub(crate) fn set_record(&self, record: LedgerMetadata) {
-        *self.record.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(record);
+        *self.record.write() = Arc::new(record);
     }
 
     pub(crate) fn last_entry(&self) -> Option<EntryId> {

@@ -29,10 +29,11 @@ mod writer;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use magnetar_common::storage::{Storage, is_full};
+use parking_lot::Mutex;
 
 #[cfg(test)]
 pub(crate) use self::damage::Damage;
@@ -150,14 +151,13 @@ impl<T: Send + 'static> Journal<T> {
     /// a failure, and when a thread does it. Blocks.
     pub(crate) fn step(&self) -> bool {
         let stepped = self.stepped.as_ref();
-        stepped.is_some_and(|runner| runner.lock().unwrap_or_else(PoisonError::into_inner).step())
+        stepped.is_some_and(|runner| runner.lock().step())
     }
 
     /// Writes what is queued, ends the threads and waits for them. Blocks. Idempotent.
     pub(crate) fn stop(&self) {
         self.queue.stop();
-        let threads =
-            std::mem::take(&mut *self.threads.lock().expect("nothing panics while holding the handles"));
+        let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             // A panic of the thread has been reported by the panic hook; there is nothing left to save here.
             let _ = thread.join();

@@ -8,11 +8,12 @@
 //! The zeros come no faster than the journal needs them: in one burst they would hold up its syncs.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use magnetar_common::storage::File;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::files::{Files, ZEROS};
 use crate::identity::InstanceId;
@@ -74,8 +75,7 @@ impl Preallocation {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Each change is one assignment.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Asks for the file of the next segment, at most once for each. Without a thread, blocks and makes it.
@@ -115,7 +115,7 @@ impl Preallocation {
                     _ => return Ok(None),
                 },
             }
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
     }
 
@@ -131,7 +131,7 @@ impl Preallocation {
                     self.make(wanted);
                     state = self.lock();
                 }
-                _ => state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
+                _ => self.changed.wait(&mut state),
             }
         }
     }
@@ -149,8 +149,7 @@ impl Preallocation {
             let pause = if is_ahead { LONG_PAUSE } else { PAUSE };
             let mut state = self.lock();
             if self.has_thread {
-                let waited = self.changed.wait_timeout_while(state, pause, at_leisure);
-                state = waited.unwrap_or_else(PoisonError::into_inner).0;
+                self.changed.wait_while_for(&mut state, at_leisure, pause);
             }
             !at_leisure(&mut state)
         };

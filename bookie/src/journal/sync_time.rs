@@ -1,8 +1,9 @@
 //! How long the journal's syncs take now. Background writers pause for that long after each piece, so that they take less of a
 //! disk the slower it answers.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Background work must go on beside the slowest journal.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -21,13 +22,13 @@ struct Recent {
 
 impl SyncTime {
     pub(super) fn record(&self, begun: Duration, ended: Duration) {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         *recent = Recent { took: (ended - begun).max(recent.took * 7 / 8).min(PAUSE_MAX), ended };
     }
 
     /// For a background writer that has just written a piece.
     pub(crate) fn pause(&self, now: Duration) -> Duration {
-        let recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.0.lock();
         if now < recent.ended + IDLE_AFTER { recent.took } else { Duration::ZERO }
     }
 }

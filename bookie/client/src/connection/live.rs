@@ -9,8 +9,8 @@ use magnetar_common::Environment;
 use magnetar_common::net::{ReadHalf, Stream, WriteHalf, vectored};
 use magnetar_proto_bookkeeper::v2::{self, Response};
 use magnetar_proto_bookkeeper::{Code, frame};
+use parking_lot::{Mutex, MutexGuard};
 use std::io::{self, IoSlice};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
@@ -59,11 +59,11 @@ impl<'a> Live<'a> {
     }
 
     fn outstanding(&self) -> MutexGuard<'_, Outstanding> {
-        self.outstanding.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outstanding.lock()
     }
 
     fn progress(&self) -> MutexGuard<'_, Duration> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     async fn write(&self, mut writer: WriteHalf, batch: &mut Vec<Outgoing>) -> io::Result<()> {

@@ -22,10 +22,11 @@ use magnetar_common::net::tls::TlsClient;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::v2::{Flags, MasterKey};
+use parking_lot::{Mutex, MutexGuard};
 use request::{BatchRead, Outgoing, Read};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
@@ -92,7 +93,7 @@ impl Drop for Alive {
 
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn push(&self, request: Outgoing) {

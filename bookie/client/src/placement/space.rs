@@ -5,7 +5,8 @@ use crate::connection::Context;
 use crate::info;
 use hashbrown::HashMap;
 use magnetar_proto_bookkeeper::BookieId;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Between two rounds of asking.
@@ -26,7 +27,7 @@ struct State {
 
 impl Space {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// What it said last; `None` when it has not.

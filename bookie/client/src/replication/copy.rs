@@ -15,7 +15,7 @@ use magnetar_proto_bookkeeper::entry::Digest;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// Flags of copies: a fenced ledger takes them, and they come after the requests of clients.
@@ -112,7 +112,7 @@ impl<'a> Copying<'a> {
             self.write(bodies, to).await?;
             self.metrics.bytes_written.add(bytes);
             let pause = {
-                let mut limiter = self.limiter.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                let mut limiter = self.limiter.lock();
                 limiter.spend(bytes, self.client.env().clock.now())
             };
             self.client.env().clock.sleep(pause).await;

@@ -12,7 +12,8 @@ use hashbrown::HashSet;
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Between two looks at what is damaged.

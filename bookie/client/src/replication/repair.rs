@@ -21,9 +21,9 @@ use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::{BookieId, Code};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// How often the record may change during one repair before the ledger is left for later.
@@ -207,11 +207,11 @@ impl Repair<'_> {
         let change = |record: &LedgerMetadata| {
             let after = replaced(record, fragment, by);
             let lost = after.is_none() && !is_recorded(record);
-            *changed.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = lost;
+            *changed.lock() = lost;
             Ok(after)
         };
         metadata::update(store, self.ledger, current, change).await?;
-        if changed.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner) {
+        if changed.into_inner() {
             return Ok(End::Changed);
         }
         tracing::info!(
@@ -265,7 +265,7 @@ impl Repair<'_> {
         let address = bookies.info(bookie).ok_or_else(|| RepairError::Left(bookie.clone()))?.address();
         let now = || self.client.env().clock.now();
         let support = |note: &dyn Fn(&mut Support)| {
-            let mut lists = self.lists.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut lists = self.lists.lock();
             let support = lists.entry(bookie.clone()).or_default();
             note(support);
             *support

@@ -18,8 +18,9 @@ use magnetar_common::metadata::{LeaseId, MetadataError};
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Marks are looked through at least so often, whatever the watch says.
