@@ -81,7 +81,7 @@ pub struct Bookie {
     local_addr: SocketAddr,
     http_addr: Option<SocketAddr>,
     grpc_addr: Option<SocketAddr>,
-    engine: Arc<Engine<Durable>>,
+    pub(crate) engine: Arc<Engine<Durable>>,
     control: Arc<Control>,
     parts: Option<Parts>,
 }

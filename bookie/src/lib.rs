@@ -5,6 +5,7 @@
 mod bookie;
 mod cache;
 mod checkpoint;
+mod compat;
 mod config;
 mod control;
 mod cookie;
@@ -36,6 +37,8 @@ pub mod control_api {
 
 pub use self::bookie::{Bookie, FoundDamage, StartError, Welcome};
 pub use self::checkpoint::{FormatError as CheckpointFormatError, ReadError as CheckpointError};
+#[expect(deprecated, reason = "released paths")]
+pub use self::compat::{LedgerReport, LogReport, ScrubCounts, SpaceReport};
 pub use self::config::Config;
 pub use self::engine::{Mode, ReadOnlyReason};
 pub use self::entry_log::{FormatError as EntryLogFormatError, OpenError as EntryLogError};

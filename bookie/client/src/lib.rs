@@ -7,6 +7,7 @@
 
 mod bad_replicas;
 mod client;
+mod compat;
 mod config;
 mod connection;
 mod draft;

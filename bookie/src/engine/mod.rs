@@ -56,7 +56,7 @@ use self::presence::Presence;
 pub(crate) use self::read::{Lookup, Place, is_entry};
 pub(crate) use self::scrub::Findings;
 pub(crate) use self::scrub::ScrubCounts;
-pub(crate) use self::space_report::SpaceReport;
+pub(crate) use self::space_report::{LedgerReport, LogReport, SpaceReport};
 pub(crate) use self::turn::{Add, Refused, Turn};
 use self::waiters::Waiters;
 pub(crate) use self::waiters::{LacWait, News};

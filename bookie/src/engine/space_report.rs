@@ -15,60 +15,60 @@ use crate::journal::segment;
 /// Bytes by what they are for; together they are what the file system counts for the files. Taken while the bookie
 /// works, so that a log written meanwhile may be seen in part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SpaceReport {
+pub struct SpaceReport {
     /// Records of entries that can be read.
-    pub(crate) live_bytes: u64,
+    pub live_bytes: u64,
     /// Records of entries that were deleted or written again, with their slots and index rows: what rewriting gives back.
-    pub(crate) dead_bytes: u64,
+    pub dead_bytes: u64,
     /// Headers, footers, and the slots and index rows of live entries.
-    pub(crate) index_bytes: u64,
+    pub index_bytes: u64,
     /// Logs that the checkpoint names and that cannot be opened.
-    pub(crate) unreadable_log_bytes: u64,
+    pub unreadable_log_bytes: u64,
     /// Logs that are being written, or that a crash left: the next start removes those.
-    pub(crate) unnamed_log_bytes: u64,
+    pub unnamed_log_bytes: u64,
     /// Journal segments that a restart would read.
-    pub(crate) journal_live_bytes: u64,
+    pub journal_live_bytes: u64,
     /// Journal segments kept to be written again.
-    pub(crate) journal_free_bytes: u64,
+    pub journal_free_bytes: u64,
     /// The checkpoint.
-    pub(crate) checkpoint_bytes: u64,
+    pub checkpoint_bytes: u64,
     /// Stamps and locks.
-    pub(crate) identity_bytes: u64,
+    pub identity_bytes: u64,
     /// What the file system adds to whole entry logs by its unit of allocation; negative where it saves.
-    pub(crate) rounding_bytes: i64,
+    pub rounding_bytes: i64,
     /// Ascending by log.
-    pub(crate) logs: Vec<LogReport>,
+    pub logs: Vec<LogReport>,
     /// Largest first.
-    pub(crate) ledgers: Vec<LedgerReport>,
+    pub ledgers: Vec<LedgerReport>,
 }
 
 /// One entry log; the three parts are its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogReport {
+pub struct LogReport {
     /// Its number.
-    pub(crate) log: u64,
+    pub log: u64,
     /// As in [`SpaceReport`].
-    pub(crate) live_bytes: u64,
+    pub live_bytes: u64,
     /// As in [`SpaceReport`].
-    pub(crate) dead_bytes: u64,
+    pub dead_bytes: u64,
     /// As in [`SpaceReport`].
-    pub(crate) index_bytes: u64,
+    pub index_bytes: u64,
 }
 
 /// One ledger's entries in logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LedgerReport {
+pub struct LedgerReport {
     /// The ledger.
-    pub(crate) ledger: LedgerId,
+    pub ledger: LedgerId,
     /// Records of its entries.
-    pub(crate) live_bytes: u64,
+    pub live_bytes: u64,
     /// How many they are.
-    pub(crate) entries: u64,
+    pub entries: u64,
 }
 
 impl SpaceReport {
     /// The sum of all parts.
-    pub(crate) fn total_bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         let counted = self.live_bytes
             + self.dead_bytes
             + self.index_bytes

@@ -12,3 +12,6 @@ pub mod recovery;
 pub mod slow_bookies;
 pub mod support;
 pub mod writer;
+
+#[expect(deprecated, reason = "released paths")]
+pub use crate::compat::{batching, read_ahead, recoverer};

@@ -9,11 +9,14 @@
 //! entry does not matter, errors included. A ledger never ends before an entry that may have been
 //! acknowledged.
 
-use super::fencing::{Answer, FenceMachine, Probe, ProbeMachine, Progress};
+use super::fencing;
 use super::quorum::{Quorum, Slots};
 use super::writer::{self, PendingEntry, WriterFailure, WriterMachine};
 use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
+
+#[expect(deprecated, reason = "released paths")]
+pub use crate::compat::recovery::{Answer, FenceMachine, FoundEntry, Probe, ProbeMachine, Progress};
 
 /// What the shell must do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -77,7 +80,7 @@ pub struct RecoveryMachine {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    Fencing(FenceMachine),
+    Fencing(fencing::FenceMachine),
     Copying(Copying),
     Ended(Result<Recovered, RecoveryFailure>),
 }
@@ -86,7 +89,7 @@ enum Phase {
 struct Copying {
     writer: WriterMachine,
     /// Of the entries after the last one written, in order. Once the end is found, of none.
-    probes: VecDeque<ProbeMachine>,
+    probes: VecDeque<fencing::ProbeMachine>,
     ended: bool,
     /// As the last found entry told it.
     length: Option<u64>,
@@ -95,7 +98,7 @@ struct Copying {
 impl RecoveryMachine {
     /// `last_segment_start` is the first entry of the last recorded segment.
     pub fn new(quorum: Quorum, last_segment_start: EntryId, window: u64) -> Self {
-        let phase = Phase::Fencing(FenceMachine::new(quorum, last_segment_start));
+        let phase = Phase::Fencing(fencing::FenceMachine::new(quorum, last_segment_start));
         let actions = (0..quorum.ensemble()).map(|slot| Action::Ask { slot, entry: None }).collect();
         Self { quorum, window: window.max(1), phase, actions }
     }
@@ -237,7 +240,7 @@ impl Copying {
         let confirmed = self.writer.last_add_confirmed().map_or(0, |confirmed| confirmed.0 + 1);
         let from = self.front().0 + self.probes.len() as u64;
         for entry in (from..confirmed + window).map(EntryId) {
-            self.probes.push_back(ProbeMachine::new(quorum, entry));
+            self.probes.push_back(fencing::ProbeMachine::new(quorum, entry));
             let asks = quorum.write_set(entry).map(|slot| Action::Ask { slot, entry: Some(entry) });
             actions.extend(asks);
         }

@@ -32,6 +32,8 @@ pub use self::damaged_entries::Damaged;
 pub use self::metrics::Metrics;
 pub use self::once::copy_marked;
 pub use self::status::{Status, status};
+#[expect(deprecated, reason = "released paths")]
+pub use crate::compat::pace;
 
 use self::audit::AuditSettings;
 use self::auditor::Auditor;

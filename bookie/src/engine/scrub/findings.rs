@@ -21,15 +21,15 @@ pub(crate) struct Findings {
 
 /// What scrubbing has come to since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScrubCounts {
+pub struct ScrubCounts {
     /// Entries whose checksums were verified in the background, over all passes.
-    pub(crate) scrubbed_entries: u64,
+    pub scrubbed_entries: u64,
     /// Bytes of their records.
-    pub(crate) scrubbed_bytes: u64,
+    pub scrubbed_bytes: u64,
     /// Passes over all logs that came to their end.
-    pub(crate) scrub_passes: u64,
+    pub scrub_passes: u64,
     /// Live entries found damaged, each counted once.
-    pub(crate) damaged_entries: u64,
+    pub damaged_entries: u64,
 }
 
 fn add(counter: &AtomicU64, n: u64) {

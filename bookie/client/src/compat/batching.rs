@@ -1,0 +1,42 @@
+//! Tracks whether a bookie supports batch reads. Apache's bookies before 4.17 close the connection on one.
+
+use std::time::Duration;
+
+/// Delay before a bookie that refused a batch read is asked again. It may have been upgraded by then.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The support of one bookie for batch reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BatchSupport {
+    /// The bookie has not been asked yet.
+    #[default]
+    Unknown,
+    /// The bookie has answered a batch read.
+    Known,
+    /// The bookie refused or did not answer its first batch read, and is not asked before this time.
+    RefusedUntil(Duration),
+}
+
+impl BatchSupport {
+    /// Returns whether a batch read may be sent now.
+    pub fn may_ask(self, now: Duration) -> bool {
+        !matches!(self, Self::RefusedUntil(until) if now < until)
+    }
+
+    /// Records that the bookie answered a batch read.
+    pub fn on_answer(&mut self) {
+        *self = Self::Known;
+    }
+
+    /// Records that the bookie refused a batch read.
+    pub fn on_refusal(&mut self, now: Duration) {
+        *self = Self::RefusedUntil(now + RETRY_DELAY);
+    }
+
+    /// Records a missing answer. This counts as a refusal unless the bookie has answered before.
+    pub fn on_silence(&mut self, now: Duration) {
+        if *self != Self::Known {
+            self.on_refusal(now);
+        }
+    }
+}
