@@ -174,14 +174,14 @@ impl Digest {
         if is_expected { Ok((header, body)) } else { Err(DigestMismatch::OtherEntry) }
     }
 
-    fn matches(&self, parts: &[&[u8]], digest: &[u8]) -> bool {
+    pub(crate) fn matches(&self, parts: &[&[u8]], digest: &[u8]) -> bool {
         let mut computed = [0; MAX_DIGEST_BYTES];
         let len = self.write(parts, &mut computed);
         computed[..len] == *digest
     }
 
     /// Writes the digest of the parts to the start of `out`; returns its length.
-    fn write(&self, parts: &[&[u8]], out: &mut [u8]) -> usize {
+    pub(crate) fn write(&self, parts: &[&[u8]], out: &mut [u8]) -> usize {
         let len = self.digest_type.digest_bytes();
         match (self.digest_type, &self.mac) {
             (DigestType::Crc32c, _) => out[..len].copy_from_slice(&crc32c_parts(parts).to_be_bytes()),

@@ -8,6 +8,7 @@
 
 pub mod bookie_id;
 pub mod code;
+mod compat;
 pub mod cookie;
 pub mod entry;
 pub mod frame;

@@ -12,6 +12,9 @@ use prost::Message;
 use super::api::{BrokerEntryMetadata, MessageMetadata};
 use magnetar_proto_base::checksum::crc32c;
 
+#[expect(deprecated, reason = "released path")]
+pub use crate::compat::broker_metadata_prefix;
+
 /// Announces a checksum.
 pub const MAGIC_CHECKSUM: u16 = 0x0e01;
 

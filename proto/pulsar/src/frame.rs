@@ -13,6 +13,8 @@ use super::api::BaseCommand;
 use super::command::{Command, kind};
 use magnetar_proto_base::read_buffer::{PREFIX_BYTES, take_frame};
 
+#[expect(deprecated, reason = "released path")]
+pub use crate::compat::MAX_COMMAND_SIZE;
 pub use magnetar_proto_base::read_buffer::FrameTooLarge;
 
 /// Largest message (metadata and payload) that a broker takes unless told otherwise; announced in CONNECTED.
@@ -56,13 +58,14 @@ pub enum FrameError {
 /// Splits a connection's bytes into frames. Holds no bytes itself: what is incomplete stays in the caller's buffer.
 #[derive(Clone, Debug)]
 pub struct Decoder {
-    max_frame: usize,
+    pub(crate) max_frame: usize,
+    pub(crate) max_command: usize,
 }
 
 impl Decoder {
     /// `max_frame`: largest `total` accepted, in bytes; see [`MAX_FRAME_SIZE`]. A command may fill the frame.
     pub const fn new(max_frame: usize) -> Self {
-        Self { max_frame }
+        Self { max_frame, max_command: max_frame }
     }
 
     /// Takes the next frame from `buf`. `Ok(None)`: read more into `buf`, which now has room for the rest of the frame.
@@ -70,7 +73,7 @@ impl Decoder {
     /// After an error the buffer's content is unspecified and the connection must be closed.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         match take_frame(buf, self.max_frame)? {
-            Some(frame) => decode_frame(frame).map(Some),
+            Some(frame) => decode_frame(frame, self.max_command).map(Some),
             None => Ok(None),
         }
     }
@@ -92,11 +95,14 @@ pub fn encode_with_payload(command: Command, payload_len: usize, out: &mut Bytes
     command.encode_raw(out);
 }
 
-fn decode_frame(mut frame: Bytes) -> Result<Frame, FrameError> {
+fn decode_frame(mut frame: Bytes, max_command: usize) -> Result<Frame, FrameError> {
     let command_len =
         frame.try_get_u32().map_err(|_| FrameError::Malformed("shorter than its header"))? as usize;
     if command_len > frame.len() {
         return Err(FrameError::Malformed("command longer than its frame"));
+    }
+    if command_len > max_command {
+        return Err(FrameTooLarge { size: command_len, max: max_command }.into());
     }
     let command = decode_command(frame.split_to(command_len))?;
     let payload = if frame.is_empty() { None } else { Some(frame) };

@@ -9,12 +9,15 @@
 
 pub mod batch;
 pub mod command;
+mod compat;
 pub mod entry;
 pub mod frame;
 pub mod message;
 pub mod stamp;
 
 pub use command::Command;
+#[expect(deprecated, reason = "released path")]
+pub use compat::base64;
 
 /// Generated from `schema/pulsar.proto`. Required fields that a peer left out decode to their default value.
 #[expect(missing_docs, reason = "generated; the schema says what there is to say")]

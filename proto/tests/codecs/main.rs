@@ -4,6 +4,7 @@
 mod bookkeeper_golden;
 mod bookkeeper_properties;
 mod bytes_in_pieces;
+mod compat;
 mod pulsar_golden;
 mod pulsar_properties;
 mod strategies;

@@ -5,6 +5,8 @@
 
 mod ledger_metadata;
 
+#[expect(deprecated, reason = "released path")]
+pub use crate::compat::BOOKIE_RPC_PROTOCOL;
 pub use generated::{
     BookieServiceInfoFormat, LedgerMetadataFormat, bookie_service_info_format, ledger_metadata_format,
 };
