@@ -1,0 +1,23 @@
+//! Checks that the workspace still has the public Rust interface of every release.
+//!
+//! Each generated module names all public items of one release with their signatures, so this crate stops
+//! compiling when one of them changes. Nothing calls the code. `docs/rust-interface.md` explains how to read a
+//! failure and how to record a release.
+
+// The test build skips the generated modules, so that they are not type-checked twice.
+#[cfg(not(test))]
+#[rustfmt::skip]
+#[allow(warnings, clippy::all, reason = "generated")]
+mod release_0b170d4;
+#[cfg(test)]
+mod tests;
+
+/// Stands for a value of any type.
+pub fn any<T>() -> T {
+    unreachable!("the checks are compiled but never run")
+}
+
+/// Requires that a future can be sent to another thread.
+pub fn send<F: Send>(future: F) -> F {
+    future
+}
