@@ -3,7 +3,7 @@
 use anyhow::Result;
 use magnetar_tests::secured::{PASSWORD, Secrets, Secured, TOPIC};
 
-use crate::{SOON, assert_refused};
+use super::{SOON, assert_refused};
 
 #[test]
 fn each_change_is_one_line_with_who_from_where_before_and_after() -> Result<()> {

@@ -16,8 +16,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 
-use crate::cells;
-use crate::cluster::start_bookie;
+use super::cells;
+use super::cluster::start_bookie;
 
 const ALL: &str = "aopcntms";
 const SUPERUSERS: &str = "-------s";

@@ -13,7 +13,7 @@ use magnetar_tests::process::binary;
 use magnetar_tests::secured::{Secured, TOPIC};
 use pulsar::{Authentication, Pulsar, TokioExecutor};
 
-use crate::assert_refused;
+use super::assert_refused;
 
 fn log_in(client: &str, program: Option<Command>) -> Result<()> {
     let Some(mut program) = program else {

@@ -7,7 +7,7 @@ use magnetar_tests::role::Role;
 use magnetar_tests::secured::{FLAGS, Secrets, Secured, TOPIC};
 use magnetar_tests::{http, wait};
 
-use crate::{SOON, assert_refused};
+use super::{SOON, assert_refused};
 
 pub(crate) fn start_bookie(secrets: &Secrets, etcd: &Etcd, flags: &str) -> Result<Role> {
     let (port, metadata) = (free_ports()?.0, etcd.url());

@@ -6,7 +6,7 @@ use magnetar_proto::pulsar::{Command, api};
 use magnetar_tests::raw::Connection;
 use magnetar_tests::secured::{Secured, TOPIC};
 
-use crate::cells;
+use super::cells;
 
 /// What comes of a command once CONNECT has succeeded. Before it, each ends the connection.
 enum Row {

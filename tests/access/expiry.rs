@@ -8,7 +8,7 @@ use magnetar_tests::raw::Connection;
 use magnetar_tests::secured::{Secured, TOPIC, login};
 use serde_json::json;
 
-use crate::assert_refused;
+use super::assert_refused;
 
 fn now_ms() -> u64 {
     SystemClock::default().unix_ms()

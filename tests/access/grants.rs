@@ -7,7 +7,7 @@ use magnetar_tests::raw::{Connection, metadata};
 use magnetar_tests::secured::{Secured, TOPIC, login};
 use serde_json::json;
 
-use crate::assert_refused;
+use super::assert_refused;
 
 #[test]
 fn subscriptions_are_kept_for_their_roles_on_every_way_to_them() -> Result<()> {

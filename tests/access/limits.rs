@@ -7,7 +7,7 @@ use magnetar_tests::raw::metadata;
 use magnetar_tests::secured::{Secrets, Secured, TOPIC};
 use magnetar_tests::{usage, wait};
 
-use crate::{SOON, assert_refused};
+use super::{SOON, assert_refused};
 
 #[test]
 fn the_tightest_rate_of_the_chain_holds_and_is_named() -> Result<()> {

@@ -14,7 +14,7 @@ use magnetar_tests::secured::{Secrets, Secured, TOPIC};
 use magnetar_tests::{http, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{SOON, assert_refused};
+use super::{SOON, assert_refused};
 
 async fn ask(stream: &mut Stream, command: impl Into<Command>) -> Result<Command> {
     let mut bytes = BytesMut::new();

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use magnetar_tests::secured::Secured;
 
-use crate::cells;
+use super::cells;
 
 fn filled(route: &str, domain: &str) -> String {
     let parts = route.split('/').map(|part| match part {

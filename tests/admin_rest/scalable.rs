@@ -8,7 +8,7 @@ use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;
 use serde_json::{Value, json};
 
-use crate::cli::{admin, printed};
+use super::cli::{admin, printed};
 
 fn shown(process: &Standalone, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&printed(process, &format!("--output json {line}"))?)?)

@@ -5,7 +5,7 @@
 //! for byte, and every ledger whose fence was answered refuses adds. What may happen: an entry whose add was not answered
 //! is there, or is not.
 
-use crate::rounds;
+use super::rounds;
 use anyhow::{Context, Result, bail, ensure};
 use magnetar_proto::bookkeeper::code::Code;
 use magnetar_proto::bookkeeper::v2::{Flags, Response};

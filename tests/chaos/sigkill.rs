@@ -6,7 +6,7 @@
 //!
 //! A topic is used for twenty rounds, so that reading it back takes no longer in a long run; all are read at the end.
 
-use crate::rounds;
+use super::rounds;
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 use magnetar_proto::pulsar::{Command, entry};

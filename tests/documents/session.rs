@@ -15,7 +15,7 @@ use magnetar_tests::site::Site;
 use regex::{Captures, Regex};
 use tempfile::TempDir;
 
-use crate::page::{Block, root};
+use super::page::{Block, root};
 
 /// Ports as the pages have them. Here they are neighbours, in the order that `deploy/local-cluster` gives them from
 /// MAGNETAR_PORT_BASE on; 0 stands for what no page names.

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use magnetar_tests::process::binary;
 
-use crate::page::{Block, root};
+use super::page::{Block, root};
 
 /// The commands of a block, each of which may go on over several lines.
 pub(crate) fn check_block(block: &Block) -> Result<()> {

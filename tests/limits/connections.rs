@@ -9,7 +9,7 @@ use magnetar_common::open_files;
 use magnetar_proto::pulsar::{Command, api};
 use magnetar_tests::raw::Connection;
 
-use crate::surrounded::{Surrounded, standalone, stores_a_message};
+use super::surrounded::{Surrounded, standalone, stores_a_message};
 
 /// Three times the usual soft limit.
 const CLIENTS: usize = 3_000;

@@ -9,7 +9,7 @@ use magnetar_tests::process::binary;
 use magnetar_tests::raw::Connection;
 use rustix::process::Signal;
 
-use crate::surrounded::{Surrounded, standalone};
+use super::surrounded::{Surrounded, standalone};
 
 /// Less than a pipe holds, more than is logged at a start.
 const LITTLE_LOG: u64 = 16 << 10;

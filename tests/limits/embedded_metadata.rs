@@ -23,8 +23,7 @@ fn rounds() -> u32 {
 
 #[test]
 fn a_standalone_makes_topics_again_soon_after_its_disk_was_full() -> Result<()> {
-    let name = "embedded_metadata::a_standalone_makes_topics_again_soon_after_its_disk_was_full";
-    match disk::enter(name)? {
+    match disk::enter()? {
         Place::Done => Ok(()),
         Place::None(reason) => {
             println!("SKIPPED limits/embedded_metadata: {reason}");

@@ -128,12 +128,12 @@ fn with_bookie(
 }
 
 /// Whether the test is to run here; says why not where it cannot.
-fn is_inside(test: &str) -> Result<bool> {
-    match disk::enter(&format!("full_disks::{test}"))? {
+fn is_inside() -> Result<bool> {
+    match disk::enter()? {
         Place::Inside => Ok(true),
         Place::Done => Ok(false),
         Place::None(reason) => {
-            eprintln!("skipped: {reason}");
+            println!("SKIPPED limits/full_disks: {reason}");
             Ok(false)
         }
     }
@@ -141,7 +141,7 @@ fn is_inside(test: &str) -> Result<bool> {
 
 #[test]
 fn a_bookie_outlives_a_disk_that_others_fill_and_empty() -> Result<()> {
-    if !is_inside("a_bookie_outlives_a_disk_that_others_fill_and_empty")? {
+    if !is_inside()? {
         return Ok(());
     }
     let home = tempfile::tempdir()?;
@@ -170,7 +170,7 @@ fn a_bookie_outlives_a_disk_that_others_fill_and_empty() -> Result<()> {
 
 #[test]
 fn a_bookie_outlives_a_full_disk_of_entry_logs_beside_a_journal_with_space() -> Result<()> {
-    if !is_inside("a_bookie_outlives_a_full_disk_of_entry_logs_beside_a_journal_with_space")? {
+    if !is_inside()? {
         return Ok(());
     }
     let home = tempfile::tempdir()?;

@@ -3,7 +3,7 @@
 //!
 //! An archive is what a SIGKILL left of a standalone. For the next release, from its binary:
 //!
-//!     MAGNETAR_KEEP=NAME MAGNETAR_BIN=BINARY cargo test -p magnetar-tests --test limits released
+//!     MAGNETAR_KEEP=NAME MAGNETAR_BIN=BINARY cargo test -p magnetar-tests --test faults limits::released
 //!
 //! writes `released/NAME.tar.xz`, to be committed.
 

@@ -8,7 +8,7 @@ use magnetar_tests::http;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::surrounded::{Surrounded, standalone};
+use super::surrounded::{Surrounded, standalone};
 
 #[test]
 fn variables_that_are_empty_or_made_by_kubernetes_are_passed_over() -> Result<()> {

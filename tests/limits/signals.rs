@@ -6,7 +6,7 @@ use std::process::Stdio;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use crate::surrounded::{Surrounded, standalone};
+use super::surrounded::{Surrounded, standalone};
 
 #[test]
 fn signals_of_the_same_moment_end_the_process_in_order() -> Result<()> {

@@ -6,8 +6,8 @@ use super::queue::Time;
 use super::store::Store;
 use bytes::Bytes;
 use magnetar_ledger::protocol::quorum::Quorum;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 
 /// See the module.

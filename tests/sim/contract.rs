@@ -2,9 +2,9 @@
 //! acknowledged is never denied, and a ledger that it has answered a fence of takes no more of its writer's entries.
 
 use super::messages::CallId;
-use magnetar_proto::bookkeeper::Code;
-use magnetar_proto::bookkeeper::v2::{Request, Response};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::Code;
+use magnetar_proto_bookkeeper::v2::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// See the module.

@@ -1,8 +1,8 @@
 //! Who talks to whom, and what travels between them.
 
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::v2::{Request, Response};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::v2::{Request, Response};
 use std::rc::Rc;
 
 /// Index of an actor: a writer, a recovery or a reader.

@@ -3,8 +3,8 @@
 
 use super::messages::{StoreOp, StoreReply, Versioned};
 use super::queue::Time;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use std::collections::BTreeMap;
 
 /// See the module.

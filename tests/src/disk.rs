@@ -3,7 +3,7 @@
 //! The test runs itself once more in a mount namespace; what is mounted in there goes away with it, whatever happens, and
 //! touches nothing else. That needs root and `unshare`.
 
-use crate::network::Place;
+use crate::network::{Place, current_test};
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
@@ -17,8 +17,8 @@ const INSIDE: &str = "MAGNETAR_MOUNTS_INSIDE";
 /// Files are made this many at a time where inodes are to run out.
 const FILES: &str = "many";
 
-/// Runs the test of this name (as the harness prints it) in a mount namespace, unless this process is there already.
-pub fn enter(test: &str) -> Result<Place> {
+/// Runs the calling test again in a mount namespace, unless this process is there already.
+pub fn enter() -> Result<Place> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(Place::Inside);
     }
@@ -38,7 +38,7 @@ pub fn enter(test: &str) -> Result<Place> {
     }
     let status = unshare()
         .arg(std::env::current_exe()?)
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", &current_test()?, "--nocapture"])
         .env(INSIDE, "1")
         .status()
         .context("run unshare")?;

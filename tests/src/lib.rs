@@ -1,8 +1,7 @@
-//! The harness that drives a real `magnetar` process, shared by the interop, chaos and robustness suites.
+//! The harness that drives a real `magnetar` process, shared by all suites.
 //!
 //! Called by the test targets beside it. It must never use the broker's or the bookie's code: what is tested here is the
-//! process that a user runs, over the sockets a user has. The one exception is [`sim`], which runs that code under
-//! simulation and has nothing to do with the rest.
+//! process that a user runs, over the sockets a user has.
 
 pub mod bookkeeper;
 pub mod checker;
@@ -23,8 +22,6 @@ pub mod raw;
 pub mod role;
 pub mod scalable;
 pub mod secured;
-#[path = "../sim/mod.rs"]
-pub mod sim;
 pub mod site;
 pub mod soak;
 pub mod usage;

@@ -24,8 +24,16 @@ pub enum Place {
     None(String),
 }
 
-/// Runs the test of this name (as the harness prints it) in a network namespace, unless this process is there already.
-pub fn enter(test: &str) -> Result<Place> {
+/// Returns the full name of the calling test. The test harness names each test's thread after the test.
+pub(crate) fn current_test() -> Result<String> {
+    let thread = std::thread::current();
+    // The harness succeeds when a filter matches nothing, so a wrong name would skip the test silently.
+    let name = thread.name().filter(|name| name.contains("::"));
+    name.map(str::to_owned).context("a namespace must be entered from the test's own thread")
+}
+
+/// Runs the calling test again in a network namespace, unless this process is there already.
+pub fn enter() -> Result<Place> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(Place::Inside);
     }
@@ -37,7 +45,7 @@ pub fn enter(test: &str) -> Result<Place> {
     let status = Command::new("unshare")
         .args(["--net", "--mount", "sh", "-c", setup])
         .arg(std::env::current_exe()?)
-        .arg(test)
+        .arg(current_test()?)
         .env(INSIDE, "1")
         .status()
         .context("run unshare")?;

@@ -2,11 +2,14 @@
 
 use crate::role::Role;
 use anyhow::{Result, bail};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ffi::OsString;
+use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// The binary that cargo built beside the running test or program.
@@ -28,22 +31,51 @@ pub fn binary() -> PathBuf {
 const FIRST_PORT: u16 = 10_000;
 const PORTS: u16 = 20_000;
 
-/// Two free ports that no other test of this process gets. Test processes begin at different places.
+/// Test processes that run at the same time reserve ports in ranges of this size.
+const RANGE: u16 = 100;
+
+/// The ports of this process.
+struct Ports {
+    /// Number of ports that this process has tried.
+    tried: u16,
+    /// A locked file for each reserved range. The lock ends with the process.
+    ranges: BTreeMap<u16, File>,
+}
+
+impl Ports {
+    /// Reserves the range that contains `port`. Returns false if another process holds it.
+    fn reserve(&mut self, port: u16) -> bool {
+        let first = port - port % RANGE;
+        if let Entry::Vacant(range) = self.ranges.entry(first) {
+            let path = std::env::temp_dir().join(format!("magnetar-test-ports-{first}.lock"));
+            // Another user's file can be locked, but not opened for writing.
+            match File::open(&path).or_else(|_| File::create(&path)) {
+                Ok(file) if file.try_lock().is_ok() => range.insert(file),
+                _ => return false,
+            };
+        }
+        true
+    }
+}
+
+/// Returns two neighbouring free ports that no other test gets, in this process or in another one. They stay reserved
+/// while a server is down between two starts.
 pub fn free_ports() -> Result<(u16, u16)> {
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let start = u16::try_from(std::process::id() % 200)? * 100;
-    for _ in 0..PORTS {
-        let offset = (start + TAKEN.fetch_add(2, Ordering::Relaxed)) % PORTS;
-        let ports = (FIRST_PORT + offset, FIRST_PORT + offset + 1);
-        let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if is_free(ports.0) && is_free(ports.1) {
-            return Ok(ports);
+    static OWN: Mutex<Ports> = Mutex::new(Ports { tried: 0, ranges: BTreeMap::new() });
+    let mut own = OWN.lock().expect("no thread panics while it reserves ports");
+    let start = u16::try_from(std::process::id() % u32::from(PORTS / RANGE))? * RANGE;
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    for _ in 0..PORTS / 2 {
+        let port = FIRST_PORT + (start + own.tried) % PORTS;
+        own.tried = (own.tried + 2) % PORTS;
+        if own.reserve(port) && is_free(port) && is_free(port + 1) {
+            return Ok((port, port + 1));
         }
     }
     bail!("no free ports from {FIRST_PORT} on")
 }
 
-/// The first of `count` neighbouring free ports that no other test of this process gets.
+/// The first of `count` neighbouring free ports that no other test gets.
 pub fn free_block(count: u16) -> Result<u16> {
     let (mut first, mut last) = free_ports()?;
     while last - first + 1 < count {

@@ -10,8 +10,6 @@ use magnetar_tests::cluster::Layout;
 use magnetar_tests::network::{self, Network, Place};
 use std::time::Duration;
 
-const NAME: &str = "cluster::partitions::nothing_is_lost_when_any_two_nodes_are_cut_apart";
-
 const NODES: [&str; 6] = ["broker 0", "broker 1", "bookie 0", "bookie 1", "bookie 2", "etcd"];
 const ETCD: usize = 5;
 
@@ -83,7 +81,7 @@ fn cuts_for_ci() -> Vec<Cut> {
 fn nothing_is_lost_when_any_two_nodes_are_cut_apart() -> Result<()> {
     // What runs in the namespace has no other test beside it.
     let turn = std::env::var_os(network::INSIDE).is_none().then(|| super::TURN.blocking_lock());
-    let place = network::enter(NAME)?;
+    let place = network::enter()?;
     drop(turn);
     match place {
         Place::Done => Ok(()),

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-const NAME: &str = "ledger::loss::a_ledger_goes_on_and_loses_nothing_while_a_third_of_all_packets_is_lost";
 const PERCENT: u32 = 30;
 const SAMPLE_SECONDS: u64 = 12;
 const LOAD: Load = Load { window: 50, per_second: None };
@@ -27,7 +26,7 @@ const TRIES_MAX: usize = 10;
 /// MAGNETAR_CHAOS_LOSS_SECONDS=120 is the full run.
 #[test]
 fn a_ledger_goes_on_and_loses_nothing_while_a_third_of_all_packets_is_lost() -> Result<()> {
-    match network::enter(NAME)? {
+    match network::enter()? {
         Place::Done => Ok(()),
         Place::None(reason) => {
             println!("SKIPPED chaos ledger loss: {reason}");

@@ -1,8 +1,8 @@
 //! Brokers and bookies of either make in one cluster: Apache Pulsar's broker on our bookies beside our broker, with the
 //! topics handed to and fro, and our broker on Apache BookKeeper's bookies. The client is Apache's.
 
-use crate::apache::{Bookie, Java};
-use crate::pulsar::{Exchange, PulsarBroker};
+use super::apache::{Bookie, Java};
+use super::pulsar::{Exchange, PulsarBroker};
 use anyhow::{Context, Result, ensure};
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
 use magnetar_tests::etcd::{self, Etcd};

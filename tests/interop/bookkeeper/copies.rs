@@ -1,7 +1,7 @@
 //! Our re-replication over Apache's bookies as Pulsar runs them, with DbLedgerStorage: those never answer the question what
 //! they hold.
 
-use crate::{Cluster, PATIENCE, append, brokers, compare, options};
+use super::{Cluster, PATIENCE, append, brokers, compare, options};
 use anyhow::{Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_ledger::replication::{AutoRecovery, Settings, drain, status};
@@ -54,7 +54,7 @@ async fn a_bookie_is_emptied_onto_apaches_bookies_that_keep_no_lists() -> Result
             bookie.kill()?;
         }
     }
-    compare(&cluster.client().await?.open(id, crate::entries::PASSWORD).await?, 50).await?;
+    compare(&cluster.client().await?.open(id, super::entries::PASSWORD).await?, 50).await?;
     println!("RAN interop bookkeeper/copies: copies are made on bookies that keep no lists");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Apache Pulsar's broker and client as processes, beside ours in one cluster.
 
-use crate::apache::Java;
+use super::apache::Java;
 use anyhow::{Context, Result, bail, ensure};
 use magnetar_tests::{process, wait};
 use std::fs::{self, File};

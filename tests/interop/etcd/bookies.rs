@@ -1,6 +1,6 @@
 //! `magnetar bookie` processes that share an etcd, driven by our ledger client.
 
-use crate::support::{etcd, ran, raw, soon, store, until};
+use super::support::{etcd, ran, raw, soon, store, until};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use magnetar_common::metadata::{MetadataStore, SharedMetadata};

@@ -1,6 +1,6 @@
 //! Two `magnetar broker` processes over one etcd, as operators and clients see them.
 
-use crate::support::{SOON, ran};
+use super::support::{SOON, ran};
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::Command;
 use magnetar_tests::checker::owner;

@@ -1,6 +1,6 @@
 //! Watches, leases and writes while etcd or the way to it fails.
 
-use crate::support::{bytes, clock, etcd, ran, raw, soon, store, told, until};
+use super::support::{bytes, clock, etcd, ran, raw, soon, store, told, until};
 use anyhow::Result;
 use magnetar_common::clock::Clock;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, Expect, MetadataError, MetadataStore};

@@ -1,7 +1,7 @@
 //! A bookie process that is lost for good: what it held is copied to another one, by the others, over etcd.
 
-use crate::bookies::{append, client, options, payload, words};
-use crate::support::{etcd, ran, store, until};
+use super::bookies::{append, client, options, payload, words};
+use super::support::{etcd, ran, store, until};
 use anyhow::{Context, Result, ensure};
 use magnetar_common::layout;
 use magnetar_common::metadata::SharedMetadata;

@@ -1,6 +1,6 @@
 //! The store keeps the metadata contract over a real etcd, and lays keys out as Pulsar does.
 
-use crate::support::{bytes, clock, etcd, ran, raw, soon, store, told};
+use super::support::{bytes, clock, etcd, ran, raw, soon, store, told};
 use anyhow::Result;
 use magnetar_common::metadata::{
     EtcdConfig, EtcdStore, Expect, MetadataError, MetadataStore, Op, Version, conformance,

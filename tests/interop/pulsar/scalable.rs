@@ -4,7 +4,7 @@ use anyhow::Result;
 use magnetar_tests::cluster::{Cluster, Layout};
 use magnetar_tests::{etcd, java, scalable};
 
-use crate::{HEAP, run_in};
+use super::{HEAP, run_in};
 
 fn on_a_standalone(subjects: &[&str]) -> Result<()> {
     run_in(java::command_v5(HEAP), "pulsar-client-v5", scalable::MAIN, subjects)

@@ -8,13 +8,12 @@ use magnetar_tests::network::{self, Network, Place};
 use magnetar_tests::wait;
 use std::time::Duration;
 
-const NAME: &str = "etcd_limits::members::a_member_that_lost_the_others_is_left_for_one_that_has_them";
 /// Of the stores: each begins at a member of its own choice.
 const STORES: usize = 6;
 
 #[test]
 fn a_member_that_lost_the_others_is_left_for_one_that_has_them() -> Result<()> {
-    match network::enter(NAME)? {
+    match network::enter()? {
         Place::Done => Ok(()),
         Place::None(reason) => {
             println!("SKIPPED limits/members: {reason}");

@@ -15,7 +15,6 @@ use magnetar_tests::{http, wait};
 use std::sync::Arc;
 use std::time::Duration;
 
-const NAME: &str = "etcd_limits::outage::open_topics_go_on_without_etcd_and_all_brokers_agree_after_it";
 /// Of this many topics one is published to all the time.
 const QUIET_TOPICS: usize = 25;
 
@@ -25,7 +24,7 @@ fn figure(name: &str, sample: u64) -> u64 {
 
 #[test]
 fn open_topics_go_on_without_etcd_and_all_brokers_agree_after_it() -> Result<()> {
-    match network::enter(NAME)? {
+    match network::enter()? {
         Place::Done => Ok(()),
         Place::None(reason) => {
             println!("SKIPPED limits/outage: {reason}");

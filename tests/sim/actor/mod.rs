@@ -15,10 +15,10 @@ use super::outside::Outside;
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_ledger::protocol::fencing::{Answer, FoundEntry};
 use magnetar_ledger::protocol::writer::{AddOutcome, PendingEntry};
-use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestType};
-use magnetar_proto::bookkeeper::v2::{Flags, MasterKey, Request, Response};
-use magnetar_proto::bookkeeper::{Code, master_key};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType};
+use magnetar_proto_bookkeeper::v2::{Flags, MasterKey, Request, Response};
+use magnetar_proto_bookkeeper::{Code, master_key};
 
 /// Somebody who asks, and goes on with the answers.
 pub(super) trait Actor {

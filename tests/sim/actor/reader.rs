@@ -3,17 +3,17 @@
 
 use super::reading::{Failed, Reading};
 use super::{Actor, Wire};
-use crate::sim::messages::{ActorId, Reply, StoreOp, StoreReply, Tag, Versioned};
-use crate::sim::outside::Outside;
-use crate::sim::queue::MS;
+use crate::messages::{ActorId, Reply, StoreOp, StoreReply, Tag, Versioned};
+use crate::outside::Outside;
+use crate::queue::MS;
 use magnetar_ledger::protocol::fencing::{Answer, FenceMachine, Progress};
 use magnetar_ledger::protocol::quorum::Quorum;
-use magnetar_proto::bookkeeper::metadata_format::LedgerState;
-use magnetar_proto::bookkeeper::v2::Flags;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::metadata_format::LedgerState;
+use magnetar_proto_bookkeeper::v2::Flags;
 
 /// See the module.
-pub(in crate::sim) struct Reader {
+pub(crate) struct Reader {
     me: ActorId,
     wire: Wire,
     quorum: Quorum,
@@ -37,7 +37,7 @@ enum Phase {
 }
 
 impl Reader {
-    pub(in crate::sim) fn new(me: ActorId, ledger: LedgerId, quorum: Quorum) -> Self {
+    pub(crate) fn new(me: ActorId, ledger: LedgerId, quorum: Quorum) -> Self {
         Self {
             me,
             wire: Wire::new(ledger),

@@ -2,15 +2,15 @@
 //! knows of bookies that are slow or gone only changes the order of asking, and is left out.
 
 use super::Wire;
-use crate::sim::messages::{ActorId, HostId, Tag};
-use crate::sim::outside::Outside;
-use crate::sim::queue::Time;
+use crate::messages::{ActorId, HostId, Tag};
+use crate::outside::Outside;
+use crate::queue::Time;
 use magnetar_ledger::protocol::fencing::{Answer, FoundEntry};
 use magnetar_ledger::protocol::hedged::{HedgedRead, Miss, Step, slots_in_order};
 use magnetar_ledger::protocol::quorum::Quorum;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::v2::Flags;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

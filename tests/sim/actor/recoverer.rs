@@ -2,18 +2,18 @@
 
 use super::reading::{Failed, Reading};
 use super::{Actor, Wire, outcome_of};
-use crate::sim::defect::Defect;
-use crate::sim::messages::{ActorId, HostId, Reply, StoreOp, StoreReply, Tag, Versioned};
-use crate::sim::outside::Outside;
-use crate::sim::queue::{MS, Time};
+use crate::defect::Defect;
+use crate::messages::{ActorId, HostId, Reply, StoreOp, StoreReply, Tag, Versioned};
+use crate::outside::Outside;
+use crate::queue::{MS, Time};
 use magnetar_ledger::protocol::fencing::Answer;
 use magnetar_ledger::protocol::quorum::{Quorum, Slots};
 use magnetar_ledger::protocol::record;
 use magnetar_ledger::protocol::recovery::{Action, Recovered, RecoveryMachine};
 use magnetar_ledger::protocol::writer::{AddOutcome, PendingEntry};
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::v2::Flags;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::BTreeMap;
 
 /// Attempts that a recovery may need once nothing goes wrong any more: one that began before, and one that fails because
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 const HEALED_ATTEMPTS_MAX: u64 = 40;
 
 /// See the module.
-pub(in crate::sim) struct Recoverer {
+pub(crate) struct Recoverer {
     me: ActorId,
     wire: Wire,
     quorum: Quorum,
@@ -65,7 +65,7 @@ struct Running {
 }
 
 impl Recoverer {
-    pub(in crate::sim) fn new(me: ActorId, ledger: LedgerId, quorum: Quorum, begins_at: Time) -> Self {
+    pub(crate) fn new(me: ActorId, ledger: LedgerId, quorum: Quorum, begins_at: Time) -> Self {
         Self {
             me,
             wire: Wire::new(ledger),

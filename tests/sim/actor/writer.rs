@@ -1,24 +1,24 @@
 //! The writer of a ledger, as `magnetar_ledger::Writer` is: it appends, changes its ensemble, and may close.
 
 use super::{Actor, Wire, outcome_of};
-use crate::sim::defect::Defect;
-use crate::sim::messages::{ActorId, HostId, Reply, StoreOp, StoreReply, Tag, Versioned};
-use crate::sim::outside::Outside;
-use crate::sim::plan::LedgerPlan;
+use crate::defect::Defect;
+use crate::messages::{ActorId, HostId, Reply, StoreOp, StoreReply, Tag, Versioned};
+use crate::outside::Outside;
+use crate::plan::LedgerPlan;
 use bytes::Bytes;
 use magnetar_ledger::protocol::quorum::{Quorum, Slots};
 use magnetar_ledger::protocol::record;
 use magnetar_ledger::protocol::writer::{Action, PendingEntry, WriterMachine};
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::v2::Flags;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::v2::Flags;
 use std::rc::Rc;
 
 /// Entries that are not confirmed at once.
 const PIPELINE_MAX: u64 = 24;
 
 /// See the module.
-pub(in crate::sim) struct Writer {
+pub(crate) struct Writer {
     me: ActorId,
     plan: Rc<LedgerPlan>,
     wire: Wire,
@@ -49,7 +49,7 @@ struct Change {
 }
 
 impl Writer {
-    pub(in crate::sim) fn new(
+    pub(crate) fn new(
         me: ActorId,
         ledger: LedgerId,
         plan: Rc<LedgerPlan>,

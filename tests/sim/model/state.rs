@@ -2,16 +2,16 @@
 
 use super::digest::{Lanes, Views, digest_of_word};
 use super::{ASKERS_MAX, BOOKIES_MAX, ENTRIES_MAX, Model};
-use crate::sim::defect::Defect;
+use crate::defect::Defect;
 use bytes::Bytes;
 use magnetar_ledger::protocol::fencing::FoundEntry;
 use magnetar_ledger::protocol::quorum::{Quorum, Slots};
 use magnetar_ledger::protocol::recovery::RecoveryMachine;
 use magnetar_ledger::protocol::writer::WriterMachine;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::entry::DigestType;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::entry::DigestType;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;

@@ -2,14 +2,14 @@
 
 use super::Model;
 use super::state::{Change, Message, Part, Recovery, Running, State, What, bookies_of, ids, payload, quorum};
-use crate::sim::defect::Defect;
+use crate::defect::Defect;
 use magnetar_ledger::protocol::fencing::Answer;
 use magnetar_ledger::protocol::quorum::{Quorum, Slots};
 use magnetar_ledger::protocol::record;
 use magnetar_ledger::protocol::recovery::{self, RecoveryMachine};
 use magnetar_ledger::protocol::writer::{self, AddOutcome, PendingEntry};
-use magnetar_proto::bookkeeper::metadata_format::LedgerState;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerState;
 use std::collections::BTreeMap;
 
 /// The writer, among those who ask.

@@ -1,8 +1,8 @@
 //! The replicated ledger as a whole system in one thread under one seed: writers, recoveries and readers over bookies, a
 //! metadata store and disks that fail in every way the design must survive, with a checker that knows what must hold.
 //!
-//! Called by the `sim` test target and by `bench sim`. It must never read a clock or a random source of the machine, and
-//! never decide anything that production code decides: the protocol is stepped through the machines of
+//! Called by `tests.rs`, which is part of the `faults` test executable, and by `bench sim`. It must never read a clock or
+//! a random source of the machine, and never decide anything that production code decides: it steps through the machines of
 //! `magnetar_ledger::protocol`, the bookies are `magnetar_bookie`'s storage engine over files in memory.
 //!
 //! **Why a plain queue of events** and not turmoil, madsim or tokio with paused time: our protocol and our engine take

@@ -2,11 +2,8 @@
 //!
 //! How a page marks what a test cannot run stands in `docs/testing.md`.
 
-#[path = "documents/page.rs"]
 mod page;
-#[path = "documents/session.rs"]
 mod session;
-#[path = "documents/words.rs"]
 mod words;
 
 use std::fs;

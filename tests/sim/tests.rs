@@ -1,7 +1,7 @@
-//! The replicated ledger under simulation, and its core under every schedule. See `magnetar_tests::sim`.
+//! The replicated ledger under simulation, and its core under every schedule. See `magnetar_test_sim`.
 
 use magnetar_common::random::{OsRandom, Random};
-use magnetar_tests::sim::{Campaign, Defect, Explored, Model, explore, run};
+use magnetar_test_sim::{Campaign, Defect, Explored, Model, explore, run};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,0 +1,11 @@
+//! The test executable for interoperability with the clients, tools and servers of other projects.
+
+mod bookkeeper;
+mod etcd;
+mod go;
+mod java;
+mod kafka;
+mod pulsar;
+mod pulsar_admin;
+mod python;
+mod rust;
