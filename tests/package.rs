@@ -55,7 +55,10 @@ fn the_packages_do_their_main_job_where_they_are_installed() -> Result<()> {
         return Ok(());
     }
     let (made, roots) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    output(Command::new(deploy().join("package")).arg(made.path()).env("MAGNETAR_BIN", binary()))?;
+    let mut package = Command::new(deploy().join("package"));
+    // At the default level, compressing the program takes most of this test's time.
+    package.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
+    output(package.arg(made.path()).env("MAGNETAR_BIN", binary()))?;
     the_archive(&find(made.path(), ".tar.gz")?, &roots.path().join("archive"))?;
     if !has(&["dpkg", "dpkg-deb", "systemd-sysusers"]) {
         println!("SKIPPED package/debian: dpkg or systemd-sysusers is missing");

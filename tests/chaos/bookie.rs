@@ -5,7 +5,7 @@
 //! for byte, and every ledger whose fence was answered refuses adds. What may happen: an entry whose add was not answered
 //! is there, or is not.
 
-use super::rounds;
+use super::{rounds, step};
 use anyhow::{Context, Result, bail, ensure};
 use magnetar_proto::bookkeeper::code::Code;
 use magnetar_proto::bookkeeper::v2::{Flags, Response};
@@ -112,7 +112,7 @@ fn a_bookie_killed_under_load_keeps_what_it_acknowledged() -> Result<()> {
     for round in 0..rounds {
         let answers = AtomicUsize::new(0);
         // From the first answers to some checkpoints.
-        let enough = 10 + usize::try_from(round % 20)? * 300;
+        let enough = 10 + usize::try_from(step(round))? * 300;
         let address = bookie.address();
         let answered = std::thread::scope(|scope| -> Result<Answered> {
             let answers = &answers;

@@ -8,8 +8,17 @@ mod ledger;
 mod sigkill;
 mod sigterm;
 
-/// How often each process is killed. Twenty, unless MAGNETAR_CHAOS_ROUNDS says otherwise.
+/// The number of different amounts of work after which a process is killed.
+const STEPS: u64 = 20;
+
+/// How often each process is killed. MAGNETAR_CHAOS_ROUNDS sets another number.
 fn rounds() -> u64 {
     let told = std::env::var("MAGNETAR_CHAOS_ROUNDS").ok();
-    told.map_or(20, |text| text.parse().expect("MAGNETAR_CHAOS_ROUNDS is a number"))
+    let default = magnetar_tests::sample_or_full(8, STEPS);
+    told.map_or(default, |text| text.parse().expect("MAGNETAR_CHAOS_ROUNDS is a number"))
+}
+
+/// Returns the amount of work of a round, below [`STEPS`]. A run with fewer rounds covers the same range in larger steps.
+fn step(round: u64) -> u64 {
+    round % STEPS * STEPS / rounds().min(STEPS)
 }

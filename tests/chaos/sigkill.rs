@@ -6,7 +6,7 @@
 //!
 //! A topic is used for twenty rounds, so that reading it back takes no longer in a long run; all are read at the end.
 
-use super::rounds;
+use super::{rounds, step};
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 use magnetar_proto::pulsar::{Command, entry};
@@ -220,7 +220,7 @@ fn kill_once(process: &mut Standalone, round: u64, history: &Mutex<History>) -> 
     let address = &process.broker_address();
     let (receipts, is_there) = (&AtomicUsize::new(0), &AtomicBool::new(false));
     // Every round dies after another amount of work: from the first receipts to some thousands.
-    let step = usize::try_from(round % ROUNDS_PER_TOPIC)?;
+    let step = usize::try_from(step(round))?;
     let enough = 10 + step * step * 12;
     std::thread::scope(|scope| -> Result<()> {
         let publisher = scope.spawn(|| publish(address, topic, first, history, receipts));

@@ -22,12 +22,22 @@ pub(crate) fn check_block(block: &Block) -> Result<()> {
 pub(crate) fn check(words: &[&str]) -> Result<()> {
     check_files(words)?;
     match words {
+        ["./tests/run", "only", filters @ ..] => filters.iter().try_for_each(|filter| check_filter(filter)),
         ["./tests/run", rest @ ..] => check(rest),
         [variable, rest @ ..] if variable.contains('=') => check(rest),
         ["magnetar", rest @ ..] => check_magnetar(rest),
         ["cargo", rest @ ..] => check_cargo(rest),
         _ => Ok(()),
     }
+}
+
+/// A filter for test names must begin with the name of a suite. A word in capitals is a placeholder.
+fn check_filter(filter: &str) -> Result<()> {
+    let suite = filter.split("::").next().unwrap_or(filter);
+    let exists = |folder: &str| root().join(folder).join(suite).is_dir();
+    let is_placeholder = filter.starts_with(char::is_uppercase);
+    ensure!(is_placeholder || exists("tests") || exists("tests/interop"), "there is no suite {suite}");
+    Ok(())
 }
 
 /// `--help` at the end is answered only if everything before it is known.

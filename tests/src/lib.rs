@@ -27,3 +27,8 @@ pub mod soak;
 pub mod usage;
 pub mod verbs;
 pub mod wait;
+
+/// Returns `full` under `tests/run full`, and `sample` in any other run.
+pub fn sample_or_full<T>(sample: T, full: T) -> T {
+    if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { full } else { sample }
+}

@@ -18,6 +18,11 @@ use crate::testing::{add, body, instance};
 const JOURNAL: &str = "/journal";
 const LEDGERS: &str = "/ledgers";
 
+/// `tests/run full` tries every case. Any other run tries one in seven, which still meets every offset within a word.
+fn stride() -> usize {
+    if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 1 } else { 7 }
+}
+
 fn limits() -> Limits {
     Limits {
         write_cache_bytes: 8 << 20,
@@ -163,7 +168,7 @@ fn a_journal_cut_at_any_byte_starts_with_everything_before_the_cut() {
         for half in 0..2 {
             let (store, path, whole, records) = (&store, &path, &whole, &records);
             scope.spawn(move || {
-                for cut in (end - (64 << 10)..=end).filter(|cut| cut % 2 == half) {
+                for cut in (end - (64 << 10)..=end).filter(|cut| cut % 2 == half).step_by(stride()) {
                     let copy = store.with(path, &whole[..cut]);
                     let (engine, _) = open(&copy);
                     assert!(!engine.mode().borrow().is_read_only(), "cut at {cut}");
@@ -209,7 +214,7 @@ fn a_checkpoint_or_log_cut_at_any_byte_is_noticed() {
 
 /// One flipped bit, anywhere: at most one entry cannot be served any more.
 #[test]
-fn of_ten_thousand_flipped_bits_each_costs_at_most_the_entry_it_hits() {
+fn a_flipped_bit_costs_at_most_the_entry_it_hits() {
     let store = Store::new(24, 12, 40);
     let files = store.files();
     let whole: Vec<Vec<u8>> = files.iter().map(|path| store.storage.read(path).unwrap()).collect();
@@ -219,7 +224,7 @@ fn of_ten_thousand_flipped_bits_each_costs_at_most_the_entry_it_hits() {
             let (store, files, whole, used) = (&store, &files, &whole, &used);
             scope.spawn(move || {
                 let random: &dyn Random = &SeededRandom::new(seed);
-                for _ in 0..5000 {
+                for _ in 0..5000 / stride() {
                     let file = random.below(files.len() as u64) as usize;
                     let (at, bit) = (random.below(used[file] as u64) as usize, random.below(8));
                     let mut bytes = whole[file].clone();

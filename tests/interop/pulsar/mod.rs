@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use magnetar_tests::process::Standalone;
-use magnetar_tests::{driver, java};
+use magnetar_tests::{driver, java, sample_or_full};
 
 const HEAP: &str = "-Xmx512m";
 
@@ -95,5 +95,6 @@ fn the_client_of_pulsar_5_sees_regular_topics_as_segments() -> Result<()> {
 fn the_classic_client_of_pulsar_5_passes_as_well() -> Result<()> {
     let subjects =
         ["redelivery", "key_shared", "patterns", "partitions", "access_modes", "schemas", "compaction"];
-    run_in(java::command_v5(HEAP), "pulsar-client 5", "magnetar.pulsar.Main", &subjects)
+    let subjects = sample_or_full(&["redelivery", "partitions", "schemas"][..], &subjects);
+    run_in(java::command_v5(HEAP), "pulsar-client 5", "magnetar.pulsar.Main", subjects)
 }

@@ -2,12 +2,21 @@
 
 use anyhow::Result;
 use magnetar_tests::cluster::{Cluster, Layout};
-use magnetar_tests::{etcd, java, scalable};
+use magnetar_tests::{etcd, java, sample_or_full, scalable};
 
 use super::{HEAP, run_in};
 
 fn on_a_standalone(subjects: &[&str]) -> Result<()> {
     run_in(java::command_v5(HEAP), "pulsar-client-v5", scalable::MAIN, subjects)
+}
+
+/// Runs a subject that splits and merges segments many times.
+fn with_many_changes(subject: &str) -> Result<()> {
+    let machine = java::command_v5(HEAP).map(|mut machine| {
+        machine.arg(format!("-Dmagnetar.changes={}", sample_or_full(60, 200)));
+        machine
+    });
+    run_in(machine, "pulsar-client-v5", scalable::MAIN, &[subject])
 }
 
 fn on_two_brokers(properties: &[&str], subjects: &[&str]) -> Result<()> {
@@ -36,13 +45,13 @@ fn more_stream_consumers_than_segments_all_get_a_share() -> Result<()> {
 }
 
 #[test]
-fn two_hundred_changes_under_load_lose_repeat_and_reorder_nothing() -> Result<()> {
-    on_a_standalone(&["reshaping"])
+fn many_changes_under_load_lose_repeat_and_reorder_nothing() -> Result<()> {
+    with_many_changes("reshaping")
 }
 
 #[test]
 fn a_producer_that_is_busy_at_each_change_gets_all_its_receipts() -> Result<()> {
-    on_a_standalone(&["bursts"])
+    with_many_changes("bursts")
 }
 
 #[test]
