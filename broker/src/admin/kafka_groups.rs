@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -20,10 +18,12 @@ use super::targets::{self, Call, TOPICS_AT_A_TIME};
 use super::{Routes, Service};
 use crate::access::Caller;
 use crate::broker::BrokerService;
-use crate::broker::kafka::{Described, PurgeRequest};
 use crate::broker::peers::topic_path;
-use crate::groups::{Committed, Description, GroupName, Partition};
+use crate::broker::protocol::{Group, GroupsError, TopicGroups};
 use crate::topic::{IndexStats, Why};
+
+/// The name under which Kafka's protocol is registered.
+const PROTOCOL: &str = "kafka";
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/kafkaGroups", get(Lookup, list))
@@ -34,7 +34,8 @@ pub(super) fn of_brokers() -> Routes {
 }
 
 async fn purge(service: Service, body: Body) -> AdminResult<StatusCode> {
-    service.serve_purge(&body.json::<PurgeRequest>()?).await?;
+    let groups = service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("Kafka's protocol"))?;
+    groups.serve_purge(&service, body.json::<Value>()?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -69,32 +70,22 @@ async fn groups(
     topic: &TopicName,
     is_local: bool,
 ) -> AdminResult<Vec<KafkaGroup>> {
-    if service.config.kafka.is_none() {
+    let Some(stored) = service.groups_of(PROTOCOL).filter(|_| service.config.kafka.is_some()) else {
         return Ok(Vec::new());
-    }
-    let whole = topic.without_partition();
-    let described = service
-        .describe(&whole, Duration::ZERO)
-        .await?
-        .ok_or_else(|| AdminError::not_found(format!("topic {whole}")))?;
-    let unavailable = |code: Code| {
-        AdminError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!("the groups cannot be read now ({code:?}); try again"),
-        )
     };
-    let (here, others) = service.all_coordinators().await.map_err(unavailable)?;
-    let mut groups = Vec::new();
-    for coordinator in here {
-        let (described, only) = (described.clone(), topic.partition());
-        let look =
-            move |name: &GroupName, group, offsets: &_| of_topic(name, &group, offsets, &described, only);
-        groups.extend(coordinator.each(|_| true, look).await.map_err(unavailable)?.into_iter().flatten());
-    }
+    let found = stored.of_topic(service, topic).await.map_err(|error| match error {
+        GroupsError::Store(error) => error.into(),
+        GroupsError::CoordinatorUnavailable(_) => {
+            AdminError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        }
+    })?;
+    let TopicGroups { local, other_brokers, partitions } =
+        found.ok_or_else(|| AdminError::not_found(format!("topic {}", topic.without_partition())))?;
+    let mut groups = Vec::from_iter(local.into_iter().map(without_lag));
     if is_local {
         return Ok(groups);
     }
-    for owner in others {
+    for owner in other_brokers {
         let answer = service
             .call_broker(&owner, Method::GET, &format!("{}/kafkaGroups?local=true", topic_path(topic)), "")
             .await?;
@@ -104,12 +95,9 @@ async fn groups(
                 .map_err(|reason| AdminError::new(StatusCode::BAD_GATEWAY, reason))?,
         );
     }
-    let read = |number: &i32| groups.iter().any(|group| group.offsets.contains_key(number));
-    let partitions = Vec::from_iter(
-        (0..described.partitions())
-            .filter(read)
-            .filter_map(|number| Some((number, described.partition(number)?))),
-    );
+    let is_read =
+        |(number, _): &(i32, TopicName)| groups.iter().any(|group| group.offsets.contains_key(number));
+    let partitions = Vec::from_iter((0..).zip(partitions).filter(is_read));
     let bounds = |(number, topic): (i32, TopicName)| async move {
         let here =
             async { Ok(json!({ "kafka": targets::load(service, &topic).await?.stats().await?.kafka })) };
@@ -133,27 +121,16 @@ async fn groups(
     Ok(groups)
 }
 
-fn of_topic(
-    name: &GroupName,
-    group: &Description,
-    offsets: &BTreeMap<Partition, Committed>,
-    topic: &Described,
-    only: Option<u32>,
-) -> Option<KafkaGroup> {
-    let own = offsets.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
-    let own = own.filter(|((_, number), committed)| {
-        committed.topic_id == topic.id && only.is_none_or(|only| only == number.unsigned_abs())
-    });
-    let offsets = BTreeMap::from_iter(own.map(|((_, number), committed)| (*number, committed.offset)));
-    (!offsets.is_empty()).then(|| KafkaGroup {
-        group: name.local.clone(),
-        namespace: name.namespace.to_string(),
+fn without_lag(group: Group) -> KafkaGroup {
+    KafkaGroup {
+        group: group.name,
+        namespace: group.namespace.to_string(),
         state: group.state.into(),
-        members: group.members.len(),
+        members: group.members,
         lag: 0,
         missed: 0,
-        offsets,
-    })
+        offsets: group.offsets.into_iter().map(|((_, number), offset)| (number, offset)).collect(),
+    }
 }
 
 impl KafkaGroup {

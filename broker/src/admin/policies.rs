@@ -19,8 +19,8 @@ use super::unsupported;
 use super::{Routes, Service, applied, dead_letters, targets};
 use crate::access::Caller;
 use crate::broker::BrokerService;
-use crate::broker::kafka::OWN_PROPERTY;
 use crate::namespace::{BY_CLUSTER, Policies, StoreError};
+use crate::policies::cleanup::OWN_PROPERTY;
 use crate::policies::{Kind, POLICIES, Policy};
 
 /// Property of the record.

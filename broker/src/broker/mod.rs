@@ -8,12 +8,12 @@ mod census;
 mod connections;
 mod deletion;
 mod entry_store;
-pub(crate) mod kafka;
 mod listings;
 mod lookups;
 mod non_persistent;
 pub(crate) mod partitions;
 pub mod peers;
+pub(crate) mod protocol;
 pub(crate) mod scalable;
 mod searches;
 pub(crate) mod unloaded;
@@ -76,7 +76,8 @@ pub struct BrokerService {
     listings: listings::Listings,
     pub(crate) searches: searches::Searches,
     census: census::Last,
-    pub(crate) kafka: kafka::Kafka,
+    /// Every wire protocol of the broker, with or without a port.
+    pub(crate) protocols: Vec<Arc<dyn protocol::Protocol>>,
     pub(crate) scalable: scalable::Scalable,
     /// For questions to bookies about themselves.
     pub(crate) ledgers: Option<magnetar_ledger::Client>,
@@ -121,7 +122,7 @@ impl BrokerService {
             listings: Default::default(),
             searches: Default::default(),
             census: Default::default(),
-            kafka: Default::default(),
+            protocols: Vec::new(),
             scalable: Default::default(),
             ledgers: None,
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock)),

@@ -1,6 +1,7 @@
 //! Offsets of Kafka's topics and groups, under the names of kafka_exporter. Lag is the difference of two of them, which different
 //! brokers may tell.
 
+use futures::future::OptionFuture;
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -47,23 +48,21 @@ pub(super) async fn register(
     }
     let (members, committed) =
         (Family::<GroupLabels, Gauge>::default(), Family::<OffsetLabels, Gauge>::default());
-    let groups = service.kafka.coordinators.running().into_iter().map(|coordinator| async move {
-        let all = coordinator
-            .each(|_| true, |name, group, offsets| (name.clone(), group.members.len(), offsets.clone()));
-        tokio::time::timeout(super::ANSWER_LIMIT, all).await.ok()?.ok()
-    });
-    for (name, count, offsets) in futures::future::join_all(groups).await.into_iter().flatten().flatten() {
-        let (namespace, consumergroup) = (name.namespace.to_string(), name.local);
-        for ((topic, partition), offset) in offsets {
+    let groups =
+        OptionFuture::from(service.groups_of("kafka").map(|groups| groups.in_memory(super::ANSWER_LIMIT)));
+    for group in groups.await.unwrap_or_default() {
+        let namespace = group.namespace.to_string();
+        let consumergroup = group.name;
+        for ((topic, partition), offset) in group.offsets {
             let labels = OffsetLabels {
                 namespace: namespace.clone(),
                 consumergroup: consumergroup.clone(),
                 topic: topic.to_string(),
                 partition,
             };
-            committed.get_or_create(&labels).set(offset.offset);
+            committed.get_or_create(&labels).set(offset);
         }
-        members.get_or_create(&GroupLabels { namespace, consumergroup }).set(count as i64);
+        members.get_or_create(&GroupLabels { namespace, consumergroup }).set(group.members as i64);
     }
     registry.register("kafka_topic_partition_oldest_offset", "First offset that is stored", oldest);
     registry.register("kafka_topic_partition_current_offset", "Next offset to be given", current);

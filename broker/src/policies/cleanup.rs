@@ -14,8 +14,8 @@ use crate::managed_ledger::Retention;
 /// Kafka's settings of a topic, by name.
 pub(crate) type Configs = BTreeMap<String, String>;
 
-/// The property of a topic's own policies that holds `configs` and [`WAS_COMPACTED`].
-const KAFKA: &str = "kafka";
+/// The property of a topic's own policies that holds `configs`, [`WAS_COMPACTED`] and the topic's `id` as 32 hex digits.
+pub(crate) const OWN_PROPERTY: &str = "kafka";
 
 /// This flag is set when `cleanup.policy` stops naming `compact`.
 pub(crate) const WAS_COMPACTED: &str = "wasCompacted";
@@ -96,7 +96,7 @@ pub(crate) struct Dirty {
 impl Cleanup {
     pub(super) fn new(own: &Map<String, Value>) -> Self {
         let configs = stored(own);
-        let was_compacted = own.get(KAFKA).is_some_and(|kafka| kafka[WAS_COMPACTED] == true);
+        let was_compacted = own.get(OWN_PROPERTY).is_some_and(|kafka| kafka[WAS_COMPACTED] == true);
         let compaction = is_compacted(&configs).then(|| CompactionRules {
             lag_ms_min: LAG_MS_MIN.millis(&configs),
             lag_ms_max: LAG_MS_MAX.millis(&configs),
@@ -131,7 +131,9 @@ impl CompactionRules {
 
 /// The settings that clients have stored in a topic's own policies.
 pub(crate) fn stored(own: &Map<String, Value>) -> Configs {
-    own.get(KAFKA).and_then(|own| serde_json::from_value(own["configs"].clone()).ok()).unwrap_or_default()
+    own.get(OWN_PROPERTY)
+        .and_then(|own| serde_json::from_value(own["configs"].clone()).ok())
+        .unwrap_or_default()
 }
 
 pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
@@ -221,7 +223,7 @@ mod tests {
             "cleanup.policy": "compact", "min.compaction.lag.ms": "20000", "segment.ms": "100000",
             "max.compaction.lag.ms": "900000", "min.cleanable.dirty.ratio": "0.25",
         });
-        let own = Map::from_iter([(KAFKA.into(), json!({ "configs": configs }))]);
+        let own = Map::from_iter([(OWN_PROPERTY.into(), json!({ "configs": configs }))]);
         let rules = Cleanup::new(&own).compaction.unwrap();
         let due = |bytes| rules.due_ms(Dirty { since_ms: 5, bytes, clean_bytes: 300 }, Some(500));
         assert_eq!([99, 100, 500, 501].map(due), [900_005, 100_005, 100_005, 20_005]);

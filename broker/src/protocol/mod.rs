@@ -28,6 +28,7 @@ pub mod outbound;
 mod permissions;
 mod producer;
 mod refusal;
+mod registration;
 mod renewal;
 mod scalable_watchers;
 mod schema;
@@ -40,5 +41,4 @@ mod topic_watchers;
 mod values;
 mod writer;
 
-pub(crate) use connection::serve;
-pub(crate) use slow_clients::SlowClients;
+pub(crate) use registration::PulsarProtocol;

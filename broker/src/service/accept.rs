@@ -4,32 +4,27 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use futures::future::{OptionFuture, join, join_all};
+use futures::future::{join, join_all};
 use magnetar_common::net::tls::TlsServer;
-use magnetar_common::net::{ADMISSION_TIME, Link, Stream, http, quic};
+use magnetar_common::net::{ADMISSION_TIME, Link, Stream, quic};
 use magnetar_common::open_files::Refusals;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 
 use super::BrokerService;
-use super::ports::Port;
-use super::wrong_port::{self, Served, Spoken};
-use crate::protocol::{self, SlowClients};
+use super::http::HttpGreeting;
+use super::ports::BoundPort;
+use super::wrong_port;
+use crate::broker::protocol::{ConnectionHandler, Protocol};
 
 /// After a failed accept, so that a lasting cause does not take a whole core.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What is spoken on the connections.
-pub(super) enum Front {
-    Binary(SlowClients),
-    Http(Router),
-    Kafka(Arc<protocol::kafka::Front>),
-}
-
-/// For all ports of one front.
+/// Accepts the connections on all ports of one protocol, or on those for HTTP.
 pub(super) struct Acceptor {
     service: Arc<BrokerService>,
-    front: Front,
+    /// `None` for HTTP.
+    protocol: Option<Arc<dyn Protocol>>,
+    handler: Arc<dyn ConnectionHandler>,
     stop: Signal,
     /// Held by each connection.
     gate: Gate,
@@ -37,15 +32,22 @@ pub(super) struct Acceptor {
 }
 
 impl Acceptor {
-    pub(super) fn new(service: &Arc<BrokerService>, front: Front, stop: &Signal, gate: &Gate) -> Arc<Self> {
+    pub(super) fn new(
+        service: &Arc<BrokerService>,
+        protocol: Option<Arc<dyn Protocol>>,
+        handler: Arc<dyn ConnectionHandler>,
+        stop: &Signal,
+        gate: &Gate,
+    ) -> Arc<Self> {
         let (service, stop, gate) = (Arc::clone(service), stop.clone(), gate.clone());
-        Arc::new(Self { service, front, stop, gate, refusals: Refusals::default() })
+        Arc::new(Self { service, protocol, handler, stop, gate, refusals: Refusals::default() })
     }
 
     /// Runs until `stop` is given; connections already taken go on.
-    pub(super) async fn run(self: Arc<Self>, ports: Vec<Port>, quic: Option<quic::Listener>) {
+    pub(super) async fn run(self: Arc<Self>, mut ports: Vec<BoundPort>) {
+        let quic = Vec::from_iter(ports.iter_mut().filter_map(|port| port.quic.take()));
+        let quic = join_all(quic.into_iter().map(|listener| self.accept_quic(listener)));
         let tcp = join_all(ports.into_iter().map(|port| self.accept(port)));
-        let quic = OptionFuture::from(quic.map(|listener| self.accept_quic(listener)));
         tokio::select! {
             biased;
             () = self.stop.given() => {}
@@ -53,7 +55,7 @@ impl Acceptor {
         }
     }
 
-    async fn accept(self: &Arc<Self>, port: Port) {
+    async fn accept(self: &Arc<Self>, port: BoundPort) {
         loop {
             match port.listener.accept().await {
                 Ok(stream) => {
@@ -96,14 +98,9 @@ impl Acceptor {
 
     async fn open(self: Arc<Self>, stream: Stream, tls: Option<Arc<TlsServer>>, place: GateGuard) {
         let (deadline, plain) = (self.deadline(), Link::plain(&stream.peer));
-        let spoken = match self.front {
-            Front::Binary(..) => Spoken::Pulsar,
-            Front::Http(_) => Spoken::Http,
-            Front::Kafka(_) => Spoken::Kafka,
-        };
-        let served = Served { spoken, is_tls: tls.is_some() };
+        let served = self.protocol.as_ref().map_or(&HttpGreeting as _, |protocol| protocol.greeting());
         let checked = tokio::select! {
-            checked = wrong_port::check(stream, served, &self.service.advertised) => checked,
+            checked = wrong_port::check(stream, served, tls.is_some(), &self.service) => checked,
             () = self.stop.given() => None,
         };
         let Some(stream) = checked else { return };
@@ -165,22 +162,7 @@ impl Acceptor {
         if !self.service.access.is_on() {
             link.admitted.give();
         }
-        match &self.front {
-            Front::Binary(slow_clients) => {
-                let service = Arc::clone(&self.service);
-                protocol::serve(slow_clients.clone(), service, stream, link, deadline).await;
-            }
-            Front::Kafka(front) => {
-                Box::pin(protocol::kafka::serve(Arc::clone(front), stream, link, deadline)).await
-            }
-            Front::Http(router) => {
-                let connection = tokio::io::join(stream.reader, stream.writer);
-                tokio::select! {
-                    () = Box::pin(http::serve(connection, link.clone(), router.clone(), self.stop.given())) => {}
-                    () = link.overdue(self.until(deadline)) => {}
-                }
-            }
-        }
+        Arc::clone(&self.handler).serve(stream, link, deadline).await;
     }
 
     fn deadline(&self) -> Duration {

@@ -6,9 +6,11 @@
 mod accept;
 mod balancing;
 mod group_rates;
+mod http;
 mod idle;
 pub(crate) mod loader;
 mod ports;
+mod protocols;
 mod start;
 #[cfg(test)]
 mod tests;

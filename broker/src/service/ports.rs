@@ -1,87 +1,115 @@
-//! The ports of a broker: with and without TLS, for Pulsar's protocol, for HTTP and for Kafka's.
+//! Binds the ports of a broker: those of each protocol and those for HTTP, with and without TLS.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::{Offer, TlsServer};
 use magnetar_common::net::{Listener, Network, quic};
 use magnetar_common::open_files::Peers;
 
-use super::StartError;
-use crate::config::{BrokerConfig, KafkaConfig};
-use crate::namespace::Owner;
+use super::{StartError, http};
+use crate::broker::protocol::{Port, Protocol, Registration, Transport};
+use crate::config::BrokerConfig;
+use crate::namespace::{Owner, StoreError};
+use crate::protocol::PulsarProtocol;
 
-pub(super) struct Port {
+pub(super) struct BoundPort {
+    pub(super) port: Port,
     pub(super) listener: Box<dyn Listener>,
     pub(super) tls: Option<Arc<TlsServer>>,
-}
-
-/// Of each kind first the one without TLS, then the one with it if there is one.
-pub(super) struct Ports {
-    pub(super) binary: Vec<Port>,
-    pub(super) http: Vec<Port>,
-    /// Either may be missing.
-    pub(super) kafka: Vec<Port>,
     pub(super) quic: Option<quic::Listener>,
 }
 
+pub(super) struct Ports {
+    /// The protocols that have at least one port.
+    pub(super) of_protocols: Vec<(Arc<dyn Protocol>, Vec<BoundPort>)>,
+    pub(super) http: Vec<BoundPort>,
+}
+
 impl Ports {
-    pub(super) async fn bind(config: &BrokerConfig, network: &dyn Network) -> Result<Self, StartError> {
-        let bind = |port, peers, tls| async move {
-            network
-                .bind_for(SocketAddr::new(config.bind, port), peers)
-                .await
-                .map(|listener| Port { listener, tls })
-        };
-        let mut ports = Ports {
-            binary: vec![bind(config.broker_port, Peers::Clients, None).await?],
-            http: vec![bind(config.http_port, Peers::Operators, None).await?],
-            kafka: Vec::new(),
-            quic: None,
-        };
-        let kafka = config.kafka.as_ref();
-        if let Some(port) = kafka.and_then(|kafka| kafka.port.as_ref()) {
-            ports.kafka.push(bind(port.number, Peers::Clients, None).await?);
+    pub(super) async fn bind(
+        config: &BrokerConfig,
+        protocols: &[Arc<dyn Protocol>],
+        network: &dyn Network,
+    ) -> Result<Self, StartError> {
+        let binder = Binder { config, network, tls: tls_server(config, None)? };
+        let mut of_protocols = Vec::new();
+        for protocol in protocols {
+            let bound = binder.bind(protocol.ports(config), Peers::Clients).await?;
+            if !bound.is_empty() {
+                of_protocols.push((Arc::clone(protocol), bound));
+            }
         }
-        let Some(tls) = &config.tls else { return Ok(ports) };
-        // As a method of authentication certificates are one among several; otherwise they are the condition to connect.
-        let optional_certificates = config.auth.as_ref().is_some_and(|auth| auth.certificates);
-        let server = |protocol| {
-            TlsServer::offering(tls.files.clone(), Offer { optional_certificates, protocol }).map(Arc::new)
-        };
-        let binary = bind(tls.broker_port, Peers::Clients, Some(server(None)?)).await?;
-        ports.http.push(bind(tls.https_port, Peers::Operators, binary.tls.clone()).await?);
-        if let Some(port) = kafka.and_then(|kafka| kafka.tls_port.as_ref()) {
-            ports.kafka.push(bind(port.number, Peers::Clients, binary.tls.clone()).await?);
-        }
-        if tls.quic {
-            ports.quic = Some(
-                quic::Listener::bind(binary.listener.local_addr(), server(Some(quic::PROTOCOL))?).await?,
-            );
-        }
-        ports.binary.push(binary);
-        Ok(ports)
+        Ok(Ports { of_protocols, http: binder.bind(http::ports(config), Peers::Operators).await? })
     }
 
-    /// What Kafka's clients are told to dial, without and with TLS.
-    pub(super) fn of_kafka(&self, config: &KafkaConfig, host: &str) -> [Option<(String, u16)>; 2] {
-        [(false, &config.port), (true, &config.tls_port)].map(|(is_tls, wanted)| {
-            let port =
-                self.kafka.iter().find(|port| port.tls.is_some() == is_tls)?.listener.local_addr().port();
-            let told = wanted.as_ref()?.advertise.as_ref();
-            let host = told.map_or(host, |told| told.host.as_str()).trim_matches(['[', ']']);
-            Some((host.to_owned(), told.and_then(|told| told.port).unwrap_or(port)))
-        })
+    /// Tells each protocol which ports it got.
+    pub(super) async fn register(
+        &self,
+        config: &BrokerConfig,
+        metadata: &SharedMetadata,
+    ) -> Result<BTreeMap<&'static str, Registration>, StoreError> {
+        let mut registrations = BTreeMap::new();
+        for (protocol, bound) in &self.of_protocols {
+            let ports = Vec::from_iter(bound.iter().map(|bound| bound.port));
+            registrations.insert(protocol.name(), protocol.register(config, metadata, &ports).await?);
+        }
+        Ok(registrations)
+    }
+
+    /// Pulsar's ports are part of a broker's identity in the metadata store.
+    pub(super) fn of_pulsar(&self) -> &[BoundPort] {
+        let found = self.of_protocols.iter().find(|(protocol, _)| protocol.name() == PulsarProtocol::NAME);
+        &found.expect("Pulsar's protocol always has a port").1
     }
 
     pub(super) fn advertised(&self, host: &str) -> Owner {
-        let url =
-            |scheme: &str, port: &Port| format!("{scheme}://{host}:{}", port.listener.local_addr().port());
+        let url = |scheme: &str, bound: &BoundPort| format!("{scheme}://{host}:{}", bound.port.number);
+        let pulsar = self.of_pulsar();
         Owner {
-            broker_url: url("pulsar", &self.binary[0]),
+            broker_url: url("pulsar", &pulsar[0]),
             http_url: url("http", &self.http[0]),
-            broker_url_tls: self.binary.get(1).map(|port| url("pulsar+ssl", port)),
+            broker_url_tls: pulsar.get(1).map(|port| url("pulsar+ssl", port)),
             http_url_tls: self.http.get(1).map(|port| url("https", port)),
         }
     }
+}
+
+struct Binder<'a> {
+    config: &'a BrokerConfig,
+    network: &'a dyn Network,
+    /// All TCP ports share one TLS server.
+    tls: Option<Arc<TlsServer>>,
+}
+
+impl Binder<'_> {
+    async fn bind(&self, ports: Vec<Port>, peers: Peers) -> Result<Vec<BoundPort>, StartError> {
+        let mut bound = Vec::new();
+        for Port { number, transport } in ports {
+            let listener = self.network.bind_for(SocketAddr::new(self.config.bind, number), peers).await?;
+            let address = listener.local_addr();
+            let tls = (transport != Transport::Plain)
+                .then(|| self.tls.clone().expect("a protocol asks for a TLS port only if TLS is configured"));
+            let mut quic = None;
+            if transport == Transport::TlsAndQuic
+                && let Some(server) = tls_server(self.config, Some(quic::PROTOCOL))?
+            {
+                quic = Some(quic::Listener::bind(address, server).await?);
+            }
+            bound.push(BoundPort { port: Port { number: address.port(), transport }, listener, tls, quic });
+        }
+        Ok(bound)
+    }
+}
+
+fn tls_server(
+    config: &BrokerConfig,
+    protocol: Option<&'static [u8]>,
+) -> Result<Option<Arc<TlsServer>>, StartError> {
+    let Some(tls) = &config.tls else { return Ok(None) };
+    // As a method of authentication certificates are one among several; otherwise they are the condition to connect.
+    let optional_certificates = config.auth.as_ref().is_some_and(|auth| auth.certificates);
+    Ok(Some(Arc::new(TlsServer::offering(tls.files.clone(), Offer { optional_certificates, protocol })?)))
 }

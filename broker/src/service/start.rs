@@ -1,10 +1,10 @@
 //! Start and end of a broker.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use magnetar_common::Environment;
 use magnetar_common::identity::{Authenticator, ConfigError};
 use magnetar_common::metadata::SharedMetadata;
@@ -15,11 +15,13 @@ use magnetar_ledger::Client;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
-use super::accept::{Acceptor, Front};
+use super::accept::Acceptor;
+use super::http::HttpHandler;
 use super::loader::Loader;
 use super::ports::Ports;
-use super::{balancing, group_rates, idle};
+use super::{balancing, group_rates, idle, protocols};
 use crate::balance::{BrokerRecord, Listener};
+use crate::broker::protocol::Registration;
 use crate::broker::{
     BrokerService, EntryStore, delete_unused, policy_store, resume_deletions, scalable, unloaded,
 };
@@ -30,7 +32,7 @@ use crate::namespace::{
     follow_policies,
 };
 use crate::policies::PolicySource;
-use crate::protocol::kafka::{self, Node};
+use crate::protocol::kafka::KafkaProtocol;
 use crate::topic::{ProducerNames, ResourceGroups, StoreElsewhere, TailBudget, TopicEnv, TopicLimits};
 
 /// Counts the starts of brokers: part of the producer names that they make up (as in Pulsar).
@@ -85,7 +87,8 @@ pub struct Broker {
     connections: Gate,
     http_connections: Gate,
     accepting: Vec<JoinHandle<()>>,
-    kafka: Option<Node>,
+    /// The registration of each protocol that has a port, by its name.
+    registrations: BTreeMap<&'static str, Registration>,
     /// Tells topics of changed policies.
     following: JoinHandle<()>,
 }
@@ -105,9 +108,10 @@ impl Broker {
             .map(|auth| Authenticator::load(auth, Arc::clone(&environment.clock)))
             .transpose()?;
         let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
-        let ports = Ports::bind(&config, &*environment.network).await?;
-        let (broker_addr, http_addr) =
-            (ports.binary[0].listener.local_addr(), ports.http[0].listener.local_addr());
+        let protocols = protocols::all();
+        let ports = Ports::bind(&config, &protocols, &*environment.network).await?;
+        let broker_addr = ports.of_pulsar()[0].listener.local_addr();
+        let http_addr = ports.http[0].listener.local_addr();
         let advertised = ports.advertised(&config.advertised_host());
         write_first_records(&config, &metadata, &advertised).await?;
 
@@ -130,11 +134,11 @@ impl Broker {
             unused,
         )
         .await?;
-        let addresses = config.kafka.as_ref().map(|kafka| ports.of_kafka(kafka, &config.advertised_host()));
-        let kafka =
-            OptionFuture::from(addresses.map(|addresses| Node::register(&config, &metadata, addresses)));
-        let kafka = kafka.await.transpose().map_err(|error| bootstrap_error(&config, error))?;
-        let cluster = join(&config, &metadata, &environment, &advertised, kafka.as_ref()).await?;
+        let registrations =
+            ports.register(&config, &metadata).await.map_err(|error| bootstrap_error(&config, error))?;
+        let announced =
+            registrations.values().flat_map(|registration| registration.announced.clone()).collect();
+        let cluster = join(&config, &metadata, &environment, &advertised, announced).await?;
         let name = config.cluster.clone();
         let mut service = BrokerService::new(
             config,
@@ -148,6 +152,7 @@ impl Broker {
             peer_tls,
         );
         service.ledgers = Some(ledgers);
+        service.protocols = protocols;
         let service = Arc::new(service);
         entries.belongs_to(&service);
         let following = follow_policies(
@@ -160,22 +165,18 @@ impl Broker {
         let following = tokio::spawn(following);
         let (stop_accepting, connections, http_connections) = (Signal::new(), Gate::new(), Gate::new());
         tokio::spawn(scalable::follow_records(Arc::clone(&service), stop_accepting.clone()));
-        let binary = Front::Binary(Default::default());
-        let binary =
-            Acceptor::new(&service, binary, &stop_accepting, &connections).run(ports.binary, ports.quic);
+        let mut accepting = Vec::new();
+        for (protocol, bound) in ports.of_protocols {
+            let handler = protocol.listen(&service);
+            let acceptor = Acceptor::new(&service, Some(protocol), handler, &stop_accepting, &connections);
+            accepting.push(tokio::spawn(acceptor.run(bound)));
+        }
         let (served, stop, gate) = (Arc::clone(&service), stop_accepting.clone(), http_connections.clone());
         // Routes take milliseconds to build, and the start need not wait: their port is bound already.
-        let http = async move {
-            let front = Front::Http(crate::console::beside(crate::admin::router(Arc::clone(&served))));
-            Acceptor::new(&served, front, &stop, &gate).run(ports.http, None).await;
-        };
-        let mut accepting = vec![tokio::spawn(binary), tokio::spawn(http)];
-        if let Some((config, node)) = service.config.kafka.clone().zip(kafka.clone()) {
-            let front = Front::Kafka(kafka::Front::new(Arc::clone(&service), config, node));
-            accepting.push(tokio::spawn(
-                Acceptor::new(&service, front, &stop_accepting, &connections).run(ports.kafka, None),
-            ));
-        }
+        accepting.push(tokio::spawn(async move {
+            let handler = Arc::new(HttpHandler::new(&served, &stop));
+            Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
+        }));
         if let Some(idle) = service.config.idle_topics {
             tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
         }
@@ -200,7 +201,7 @@ impl Broker {
             connections,
             http_connections,
             accepting,
-            kafka,
+            registrations,
             following,
         })
     }
@@ -217,7 +218,8 @@ impl Broker {
 
     /// `host:port` as Kafka's clients are told it, without and with TLS.
     pub fn kafka_addresses(&self) -> [Option<String>; 2] {
-        [false, true].map(|is_tls| self.kafka.as_ref()?.address(is_tls))
+        let registration = self.registrations.get(KafkaProtocol::NAME).cloned().unwrap_or_default();
+        [registration.address, registration.tls_address]
     }
 
     pub fn service(&self) -> &Arc<BrokerService> {
@@ -323,7 +325,7 @@ async fn join(
     metadata: &SharedMetadata,
     environment: &Environment,
     advertised: &Owner,
-    kafka: Option<&Node>,
+    protocols: BTreeMap<String, String>,
 ) -> Result<Option<Arc<Cluster>>, StartError> {
     let Membership::Cluster { lease } = config.membership else { return Ok(None) };
     let listener = |(name, urls): (&String, &String)| {
@@ -344,7 +346,7 @@ async fn join(
         web_service_url_tls: advertised.http_url_tls.clone(),
         pulsar_service_url_tls: advertised.broker_url_tls.clone(),
         advertised_listeners: config.listeners.iter().map(listener).collect(),
-        protocols: kafka.map(Node::announcement).into_iter().collect(),
+        protocols,
         persistent_topics_enabled: true,
         broker_version_string: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),
         start_timestamp: environment.clock.unix_ms(),

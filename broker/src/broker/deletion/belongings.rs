@@ -10,12 +10,13 @@ use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use crate::broker::BrokerService;
+use crate::broker::protocol::Deleted;
 use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Belonging {
-    /// Kafka's groups and their committed offsets.
-    KafkaGroups,
+    /// Consumer groups that a protocol stores itself, and their committed offsets.
+    Groups,
     /// Permissions on single topics.
     Grants,
     Schemas,
@@ -31,7 +32,7 @@ pub(super) enum Belonging {
 
 impl Belonging {
     pub(super) const ALL: [Belonging; 7] = [
-        Belonging::KafkaGroups,
+        Belonging::Groups,
         Belonging::Grants,
         Belonging::Schemas,
         Belonging::TopicPolicies,
@@ -47,7 +48,7 @@ impl Belonging {
             Belonging::TopicPolicies => Some(TOPIC_POLICIES),
             Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
             Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
-            Belonging::KafkaGroups | Belonging::Grants | Belonging::TenantLimits => None,
+            Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
         }
     }
 }
@@ -93,10 +94,10 @@ impl BrokerService {
         fence: &Op,
     ) -> Result<(), StoreError> {
         match belonging {
-            Belonging::KafkaGroups if topic.domain() == Domain::NonPersistent => Ok(()),
-            Belonging::KafkaGroups => {
+            Belonging::Groups if topic.domain() == Domain::NonPersistent => Ok(()),
+            Belonging::Groups => {
                 self.store.check(fence).await?;
-                self.forget_kafka_offsets(topic).await
+                self.forget_groups(Deleted::Topic(topic)).await
             }
             Belonging::Grants if mode == Mode::Inactive => Ok(()),
             Belonging::Grants => self.store.remove_grants(topic, fence).await,
@@ -119,9 +120,9 @@ impl BrokerService {
         fence: &Op,
     ) -> Result<(), StoreError> {
         match belonging {
-            Belonging::KafkaGroups => {
+            Belonging::Groups => {
                 self.store.check(fence).await?;
-                self.forget_kafka_groups(namespace).await
+                self.forget_groups(Deleted::Namespace(namespace)).await
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
@@ -147,7 +148,7 @@ impl BrokerService {
             | Belonging::TopicPolicies
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,
-            Belonging::KafkaGroups | Belonging::Grants => Ok(()),
+            Belonging::Groups | Belonging::Grants => Ok(()),
         }
     }
 

@@ -456,10 +456,10 @@ async fn an_unforced_deletion_is_withdrawn_if_a_topic_was_created_just_before_it
 }
 
 #[tokio::test]
-async fn a_recreated_topic_has_a_new_kafka_id_and_keeps_it_over_reloads() {
+async fn a_recreated_topic_has_a_new_incarnation_and_keeps_it_over_reloads() {
     let world = world().await;
     let broker = broker(&world);
-    let id = async |topic: &TopicName| broker.describe(topic, Duration::ZERO).await.unwrap().unwrap().id;
+    let id = async |topic: &TopicName| broker.store.incarnation(topic).await.unwrap().unwrap();
     for (topic, partitions, kind) in [(name("plain"), 0, Kind::Plain), (name("parts"), 2, Kind::Partitioned)]
     {
         fill(&broker, &topic, partitions).await;

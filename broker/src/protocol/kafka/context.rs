@@ -9,9 +9,9 @@ use magnetar_proto::kafka::Code;
 
 use super::Front;
 use super::refusal::{Refusal, TRY_AGAIN};
+use super::state::{Described, groups_namespace};
 use crate::access::{Caller, Denied, Permission, Scope, Subscriptions, audit};
 use crate::broker::BrokerService;
-use crate::broker::kafka::{Described, groups_namespace};
 use crate::groups::{Coordinator, GroupName, parse_topic, spell_topic};
 use crate::namespace::{LoadError, Purpose, recording};
 use crate::topic::Handle;
@@ -92,7 +92,7 @@ impl Context {
     ) -> Result<Described, Refusal> {
         let topic = self.topic(name)?;
         self.check_topic(&topic, to).await?;
-        let described = self.service.describe(&topic, age_max).await?;
+        let described = self.front.kafka.describe(&topic, age_max).await?;
         described.ok_or_else(|| {
             Refusal::new(Code::UnknownTopicOrPartition, format!("topic {topic} does not exist"))
         })
@@ -183,7 +183,7 @@ impl Context {
     /// Of a group that this broker coordinates.
     pub(super) async fn coordinator(&self, name: &str) -> Result<(Coordinator, GroupName), Refusal> {
         let group = self.group(name).await?;
-        Ok((self.service.coordinator(group.shard()).await?, group))
+        Ok((self.front.kafka.coordinator(group.shard()).await?, group))
     }
 
     /// Like [`Self::coordinator`], for a request that can create the group. The namespace must exist.
@@ -192,7 +192,7 @@ impl Context {
         name: &str,
     ) -> Result<(Coordinator, GroupName), Refusal> {
         let (coordinator, group) = self.coordinator(name).await?;
-        match self.service.is_namespace_live(&self.namespace, coordinator.purged_at()).await {
+        match self.front.kafka.is_namespace_live(&self.namespace, coordinator.purged_at()).await {
             Ok(true) => Ok((coordinator, group)),
             Ok(false) => Err(Refusal::new(
                 Code::GroupAuthorizationFailed,

@@ -342,7 +342,7 @@ impl Context {
             ..Default::default()
         };
         let mut groups = Vec::new();
-        for coordinator in self.service.all_coordinators().await?.0 {
+        for coordinator in self.front.kafka.all_coordinators().await?.0 {
             let namespace = self.namespace.clone();
             for group in coordinator
                 .each(move |name| name.namespace == namespace, listed)

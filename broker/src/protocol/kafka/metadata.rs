@@ -21,10 +21,11 @@ use magnetar_proto::kafka::{Code, Text, id_of, text, uuid};
 use super::context::{Context, RECENT, Use};
 use super::nodes::Dialled;
 use super::refusal::{Refusal, told};
+use super::state::{Described, shard_topic};
 use crate::access::{Permission, Scope};
-use crate::broker::kafka::{Described, OWN_PROPERTY, shard_topic};
 use crate::broker::partitions::TOPICS_AT_A_TIME;
 use crate::namespace::topic_list::is_system;
+use crate::policies::cleanup::OWN_PROPERTY;
 
 /// A topic that was asked for, with the name to answer under.
 type Found = (Option<Text>, u128, Result<Described, Refusal>);
@@ -112,10 +113,10 @@ impl Context {
 
     /// Among the topics of the connection's namespace, and those that were named at this broker.
     pub(super) async fn by_id(&self, id: u128, to: Use) -> Result<Described, Refusal> {
-        if self.service.topic_of_id(id).is_none() {
+        if self.front.kafka.topic_of_id(id).is_none() {
             self.all_topics().await?;
         }
-        let topic = self.service.topic_of_id(id).ok_or(Code::UnknownTopicId)?;
+        let topic = self.front.kafka.topic_of_id(id).ok_or(Code::UnknownTopicId)?;
         match self.described(topic.as_str(), to, Duration::ZERO).await {
             Ok(described) if described.id == id => Ok(described),
             Err(refusal) if refusal.code != Code::UnknownTopicOrPartition => Err(refusal),
@@ -151,7 +152,7 @@ impl Context {
                     return Ok(None);
                 }
             }
-            self.service.describe(&topic, RECENT).await
+            self.front.kafka.describe(&topic, RECENT).await
         };
         let all: Vec<_> = stream::iter(names).map(describe).buffered(TOPICS_AT_A_TIME).collect().await;
         Ok(all.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?)
@@ -232,7 +233,8 @@ impl Context {
             ));
         }
         let topic = shard_topic(self.group(key).await?.shard());
-        self.service
+        self.front
+            .kafka
             .prepare_groups()
             .await
             .map_err(|error| Refusal::new(Code::CoordinatorNotAvailable, error))?;

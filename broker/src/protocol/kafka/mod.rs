@@ -15,9 +15,11 @@ mod nodes;
 mod offsets;
 mod produce;
 mod refusal;
+mod registration;
 mod requests;
 mod sasl;
 mod settings;
+mod state;
 mod topics;
 
 use std::ops::Range;
@@ -26,8 +28,10 @@ use std::sync::Arc;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::memory::fitting;
 
-pub(crate) use connection::serve;
-pub(crate) use nodes::Node;
+pub(crate) use registration::KafkaProtocol;
+
+use nodes::Node;
+use state::Kafka;
 
 use crate::broker::BrokerService;
 use crate::config::KafkaConfig;
@@ -38,6 +42,7 @@ const NAMED_MAX: usize = 10_000;
 /// What all connections of Kafka's clients share.
 pub(crate) struct Front {
     service: Arc<BrokerService>,
+    kafka: Kafka,
     config: KafkaConfig,
     node: Node,
     /// Those that this broker may still give out.
@@ -48,8 +53,9 @@ pub(crate) struct Front {
 }
 
 impl Front {
-    pub(crate) fn new(service: Arc<BrokerService>, config: KafkaConfig, node: Node) -> Arc<Self> {
+    fn new(kafka: Kafka, config: KafkaConfig, node: Node) -> Arc<Self> {
         let [received, unsent] = [(); 2].map(|()| ByteBudget::new(fitting(128 << 20)));
-        Arc::new(Front { service, config, node, producer_ids: Default::default(), received, unsent })
+        let service = Arc::clone(&kafka.service);
+        Arc::new(Front { service, kafka, config, node, producer_ids: Default::default(), received, unsent })
     }
 }

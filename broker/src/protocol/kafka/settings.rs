@@ -6,8 +6,8 @@ use magnetar_proto::kafka::Code;
 use serde_json::{Map, Value, json};
 
 use super::refusal::Refusal;
-use crate::broker::kafka::OWN_PROPERTY;
 use crate::managed_ledger::Retention;
+use crate::policies::cleanup::OWN_PROPERTY;
 use crate::policies::cleanup::{
     CLEANUP, DIRTY_RATIO, LAG_MS_MAX, LAG_MS_MIN, MB, MINUTE_MS, NEVER, RETENTION_BYTES, RETENTION_MS,
     SEGMENT_MS, Setting, TOMBSTONES_MS, WAS_COMPACTED, deletes, in_units, is_compacted, overrides_compacted,

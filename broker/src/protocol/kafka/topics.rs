@@ -25,9 +25,10 @@ use super::configs::rows;
 use super::context::{Context, Use};
 use super::refusal::{Refusal, told};
 use super::settings::{self, Configs};
-use crate::broker::kafka::{Described, OWN_PROPERTY};
+use super::state::Described;
 use crate::broker::partitions;
 use crate::namespace::{LoadError, StoreError};
+use crate::policies::cleanup::OWN_PROPERTY;
 
 impl Context {
     /// Creates a partitioned topic, so that it can grow. Returns its id, or `None` if the topic exists.

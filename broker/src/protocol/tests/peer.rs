@@ -20,7 +20,8 @@ use tokio::task::JoinHandle;
 use crate::broker::{BrokerService, scalable};
 use crate::config::BrokerConfig;
 use crate::namespace::{ClusterData, LoadTopic, Owner, Purpose, bootstrap};
-use crate::protocol::{SlowClients, serve};
+use crate::protocol::connection::serve;
+use crate::protocol::slow_clients::SlowClients;
 use crate::topic::{Handle, TopicError};
 
 /// Long enough for any machine; a test that waits for it has failed.

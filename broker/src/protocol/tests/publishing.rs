@@ -5,11 +5,11 @@ use magnetar_proto::pulsar::api::{self, ServerError};
 use magnetar_proto::pulsar::{Command, entry};
 
 use super::peer::{Bench, connect};
-use crate::protocol::SlowClients;
 use crate::protocol::context::Context;
 use crate::protocol::outbound::{ConnectionId, Outbound, Queued};
 use crate::protocol::producer::Send;
 use crate::protocol::sessions::Kind;
+use crate::protocol::slow_clients::SlowClients;
 use crate::topic::Handle;
 
 /// A connection's context with producer 1 on a topic that nobody reads.

@@ -1,7 +1,7 @@
 //! Sends a purge to every coordinator of the cluster, and keeps clients from storing groups in a deleted namespace.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::Method;
@@ -9,8 +9,8 @@ use futures::future::try_join_all;
 use magnetar_common::topic_name::{InvalidName, NamespaceName};
 use serde::{Deserialize, Serialize};
 
+use super::Kafka;
 use super::coordination::{groups_topic, shard_topic};
-use crate::broker::BrokerService;
 use crate::groups::{Purge, SHARDS};
 use crate::namespace::StoreError;
 
@@ -25,7 +25,7 @@ const NAMESPACES_MAX: usize = 1 << 16;
 
 /// The body of `POST /admin/v2/kafka/purge`. It names the shard, so that a broker that has lost the shard reports an error.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct PurgeRequest {
+struct PurgeRequest {
     shard: u32,
     deleted: Deleted,
 }
@@ -70,26 +70,28 @@ impl LiveNamespaces {
     }
 }
 
-impl BrokerService {
+impl Kafka {
     /// Returns whether the namespace exists and is not being deleted, from a read that started after `not_before`.
     pub(crate) async fn is_namespace_live(
         &self,
         namespace: &NamespaceName,
         not_before: Duration,
     ) -> Result<bool, StoreError> {
-        let reading =
-            Reading { policy_changes: self.policies.changes().count(), started_at: self.clock.now() };
-        let known = self.kafka.live_namespaces.lock().get(namespace).copied();
+        let reading = Reading {
+            policy_changes: self.service.policies.changes().count(),
+            started_at: self.service.clock.now(),
+        };
+        let known = self.state.live_namespaces.lock().get(namespace).copied();
         if known.is_some_and(|known| {
             known.policy_changes == reading.policy_changes && known.started_at > not_before
         }) {
             return Ok(true);
         }
         let read = tokio::select! {
-            read = self.store.namespace(namespace) => read,
-            () = self.clock.sleep(METADATA_TIMEOUT) => Err(StoreError::Metadata("the request timed out".into())),
+            read = self.service.store.namespace(namespace) => read,
+            () = self.service.clock.sleep(METADATA_TIMEOUT) => Err(StoreError::Metadata("the request timed out".into())),
         };
-        let mut live = self.kafka.live_namespaces.lock();
+        let mut live = self.state.live_namespaces.lock();
         match read {
             Ok(Some(policies)) if !policies.deleted => {
                 if live.len() >= NAMESPACES_MAX {
@@ -108,14 +110,14 @@ impl BrokerService {
         }
     }
 
-    pub(super) async fn purge_everywhere(self: &Arc<Self>, purge: &Purge) -> Result<(), StoreError> {
-        if self.store.partitions(&groups_topic()).await?.is_none() {
+    pub(super) async fn purge_everywhere(&self, purge: &Purge) -> Result<(), StoreError> {
+        if self.service.store.partitions(&groups_topic()).await?.is_none() {
             return Ok(());
         }
         let with_retries = |shard| async move {
             for _ in 1..ATTEMPTS_MAX {
                 match self.purge_at_owner(shard, purge).await {
-                    Err(StoreError::Unplaced(_)) => self.clock.sleep(RETRY_DELAY).await,
+                    Err(StoreError::Unplaced(_)) => self.service.clock.sleep(RETRY_DELAY).await,
                     outcome => return outcome,
                 }
             }
@@ -124,18 +126,19 @@ impl BrokerService {
         try_join_all((0..SHARDS).map(with_retries)).await.map(drop)
     }
 
-    async fn purge_at_owner(self: &Arc<Self>, shard: u32, purge: &Purge) -> Result<(), StoreError> {
+    async fn purge_at_owner(&self, shard: u32, purge: &Purge) -> Result<(), StoreError> {
         let topic = shard_topic(shard);
         // A shard that was never used has no groups, and its first coordinator validates requests against fresh metadata.
-        if !self.store.topic_exists(&topic).await? {
+        if !self.service.store.topic_exists(&topic).await? {
             return Ok(());
         }
-        let owner = self.serving(&topic).await.ok_or_else(|| unavailable(shard, "no broker serves it"))?;
-        if owner == self.advertised {
+        let owner =
+            self.service.serving(&topic).await.ok_or_else(|| unavailable(shard, "no broker serves it"))?;
+        if owner == self.service.advertised {
             return self.purge_here(shard, purge.clone()).await;
         }
         let body = serde_json::to_vec(&PurgeRequest::new(shard, purge)).expect("the request is plain data");
-        let answer = self.call_broker(&owner, Method::POST, "/admin/v2/kafka/purge", body).await;
+        let answer = self.service.call_broker(&owner, Method::POST, "/admin/v2/kafka/purge", body).await;
         let answer = answer.map_err(|error| unavailable(shard, error))?;
         if answer.is_success() {
             return Ok(());
@@ -154,7 +157,9 @@ impl BrokerService {
     }
 
     /// Carries out another broker's request.
-    pub(crate) async fn serve_purge(self: &Arc<Self>, request: &PurgeRequest) -> Result<(), StoreError> {
+    pub(crate) async fn serve_purge(&self, request: serde_json::Value) -> Result<(), StoreError> {
+        let request =
+            PurgeRequest::deserialize(request).map_err(|error| StoreError::Invalid(error.to_string()))?;
         if request.shard >= SHARDS {
             return Err(StoreError::Invalid(format!("the shard must be below {SHARDS}")));
         }
@@ -162,9 +167,9 @@ impl BrokerService {
         self.purge_here(request.shard, purge).await
     }
 
-    async fn purge_here(self: &Arc<Self>, shard: u32, purge: Purge) -> Result<(), StoreError> {
+    async fn purge_here(&self, shard: u32, purge: Purge) -> Result<(), StoreError> {
         if let Purge::Namespace(namespace) = &purge {
-            self.kafka.live_namespaces.lock().remove(namespace);
+            self.state.live_namespaces.lock().remove(namespace);
         }
         let purged = async { self.coordinator(shard).await?.purge(purge).await };
         purged.await.map_err(|code| unavailable(shard, code))

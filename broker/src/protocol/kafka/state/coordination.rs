@@ -1,6 +1,5 @@
 //! The topic in which Kafka's groups are stored, and the coordinators on those of its partitions that this broker owns.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::bundles::Bundles;
@@ -8,7 +7,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto::kafka::Code;
 use serde_json::{Map, json};
 
-use crate::broker::BrokerService;
+use super::Kafka;
 use crate::groups::{Coordinator, Purge, SHARDS};
 use crate::namespace::{Owner, Policies, Purpose, StoreError, TenantInfo};
 use crate::topic::InProcess;
@@ -32,7 +31,7 @@ pub(crate) fn shard_topic(shard: u32) -> TopicName {
     groups_topic().with_partition(shard)
 }
 
-impl BrokerService {
+impl Kafka {
     /// Creates the groups' topic unless it is there.
     pub(crate) async fn prepare_groups(&self) -> Result<(), StoreError> {
         let (namespace, topic) = (groups_namespace(), groups_topic());
@@ -43,36 +42,38 @@ impl BrokerService {
             Err(StoreError::Exists(_)) => Ok(()),
             outcome => outcome,
         };
-        let clusters = vec![self.config.cluster.clone()];
+        let clusters = vec![self.service.config.cluster.clone()];
         let tenant = TenantInfo { allowed_clusters: clusters.clone(), ..TenantInfo::default() };
-        made(self.store.create_tenant(namespace.tenant(), &tenant).await)?;
+        made(self.service.store.create_tenant(namespace.tenant(), &tenant).await)?;
         let policies = Policies {
             replication_clusters: clusters,
             bundles: Bundles::even(SHARDS),
             ..Policies::default()
         };
-        made(self.store.create_namespace(&namespace, &policies).await)?;
+        made(self.service.store.create_namespace(&namespace, &policies).await)?;
         // Whatever the brokers' settings say of other topics.
         let own = Map::from_iter([
             ("compaction_threshold".into(), json!(COMPACTED_AFTER_BYTES)),
             ("retention_policies".into(), json!({"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})),
             ("inactive_topic_policies".into(), json!({"deleteWhileInactive": false})),
         ]);
-        made(self.store.create_with_policies(&topic, SHARDS, &own, SHARDS).await)
+        made(self.service.store.create_with_policies(&topic, SHARDS, &own, SHARDS).await)
     }
 
     /// The coordinator of a shard, if that is this broker.
-    pub(crate) async fn coordinator(self: &Arc<Self>, shard: u32) -> Result<Coordinator, Code> {
-        let (topic, service) = (shard_topic(shard), Arc::clone(self));
-        if !self.ownership.is_owned(&topic) {
+    pub(crate) async fn coordinator(&self, shard: u32) -> Result<Coordinator, Code> {
+        let topic = shard_topic(shard);
+        if !self.service.ownership.is_owned(&topic) {
             return Err(Code::NotCoordinator);
         }
+        let kafka = self.clone();
         let open = || async move {
-            service.prepare_groups().await.map_err(|error| error.to_string())?;
+            let service = &kafka.service;
+            kafka.prepare_groups().await.map_err(|error| error.to_string())?;
             let loaded = service.topics.get_or_load_for(&topic, false, Purpose::Publish).await;
             Ok(InProcess::new(loaded.map_err(|error| error.to_string())?, service.connections.next_id()))
         };
-        let coordinator = self.kafka.coordinators.get_or_start(shard, &self.clock, open);
+        let coordinator = self.state.coordinators.get_or_start(shard, &self.service.clock, open);
         let loaded = tokio::time::timeout(LOAD_TIMEOUT, coordinator.loaded()).await;
         loaded.map(|()| coordinator).map_err(|_| Code::CoordinatorLoadInProgress)
     }
@@ -81,10 +82,7 @@ impl BrokerService {
     ///
     /// The caller marks the namespace as deleted first, so that clients cannot store anything new. Idempotent. Fails unless every
     /// coordinator of the cluster has confirmed.
-    pub(crate) async fn forget_kafka_groups(
-        self: &Arc<Self>,
-        namespace: &NamespaceName,
-    ) -> Result<(), StoreError> {
+    pub(crate) async fn forget_namespace(&self, namespace: &NamespaceName) -> Result<(), StoreError> {
         if *namespace == groups_namespace() {
             return Ok(());
         }
@@ -95,7 +93,7 @@ impl BrokerService {
     ///
     /// The caller deletes the topic or marks it as deleted first, so that clients cannot commit again. Idempotent. Fails unless
     /// every coordinator of the cluster has confirmed.
-    pub(crate) async fn forget_kafka_offsets(self: &Arc<Self>, topic: &TopicName) -> Result<(), StoreError> {
+    pub(crate) async fn forget_topic(&self, topic: &TopicName) -> Result<(), StoreError> {
         if *topic.namespace() == groups_namespace() || topic.domain() != Domain::Persistent {
             return Ok(());
         }
@@ -103,14 +101,14 @@ impl BrokerService {
     }
 
     /// This broker's coordinators that may have groups, and the brokers with the others.
-    pub(crate) async fn all_coordinators(self: &Arc<Self>) -> Result<(Vec<Coordinator>, Vec<Owner>), Code> {
+    pub(crate) async fn all_coordinators(&self) -> Result<(Vec<Coordinator>, Vec<Owner>), Code> {
         let find = |shard| async move {
             let topic = shard_topic(shard);
-            if !self.store.topic_exists(&topic).await.map_err(|_| Code::CoordinatorNotAvailable)? {
+            if !self.service.store.topic_exists(&topic).await.map_err(|_| Code::CoordinatorNotAvailable)? {
                 return Ok(None);
             }
-            match self.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)? {
-                owner if owner != self.advertised => Ok::<_, Code>(Some(Err(owner))),
+            match self.service.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)? {
+                owner if owner != self.service.advertised => Ok::<_, Code>(Some(Err(owner))),
                 _ => Ok(Some(Ok(self.coordinator(shard).await?))),
             }
         };

@@ -7,11 +7,9 @@ use std::time::Duration;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::checksum::{crc32, crc32c, murmur3_32};
 
-use crate::broker::BrokerService;
+use super::Kafka;
 use crate::namespace::{LoadError, StoreError};
-
-/// Of a topic's own policies: `{"id": "32 hex digits", "configs": {…}}`.
-pub(crate) const OWN_PROPERTY: &str = "kafka";
+use crate::policies::cleanup::OWN_PROPERTY;
 
 const REMEMBERED_MAX: usize = 1 << 16;
 
@@ -57,15 +55,15 @@ impl Catalog {
     }
 }
 
-impl BrokerService {
+impl Kafka {
     /// As it was at most `age_max` ago; `None` if it does not exist.
     pub(crate) async fn describe(
         &self,
         topic: &TopicName,
         age_max: Duration,
     ) -> Result<Option<Described>, StoreError> {
-        let (changes, now) = (self.policies.changes().count(), self.clock.now());
-        let known = self.kafka.catalog.lock().by_name.get(topic).cloned();
+        let (changes, now) = (self.service.policies.changes().count(), self.service.clock.now());
+        let known = self.state.catalog.lock().by_name.get(topic).cloned();
         if let Some((known, ..)) =
             known.as_ref().filter(|(_, at_changes, at)| *at_changes == changes && now < *at + age_max)
         {
@@ -73,9 +71,9 @@ impl BrokerService {
         }
         let read = tokio::select! {
             read = self.read_described(topic) => read,
-            () = self.clock.sleep(PATIENCE) => Err(StoreError::Metadata("it does not answer".into())),
+            () = self.service.clock.sleep(PATIENCE) => Err(StoreError::Metadata("it does not answer".into())),
         };
-        let Remembered { by_name, by_id } = &mut *self.kafka.catalog.lock();
+        let Remembered { by_name, by_id } = &mut *self.state.catalog.lock();
         match read {
             Ok(Some(described)) => {
                 if by_id.len() >= REMEMBERED_MAX {
@@ -95,22 +93,22 @@ impl BrokerService {
 
     /// The topic that had this id when it was described here.
     pub(crate) fn topic_of_id(&self, id: u128) -> Option<TopicName> {
-        self.kafka.catalog.lock().by_id.get(&id).cloned()
+        self.state.catalog.lock().by_id.get(&id).cloned()
     }
 
     async fn read_described(&self, topic: &TopicName) -> Result<Option<Described>, StoreError> {
-        let partitioned = match self.topics.partitions_for_use(topic, false).await {
+        let partitioned = match self.service.topics.partitions_for_use(topic, false).await {
             Ok(partitions) => partitions,
             Err(LoadError::Store(error)) => return Err(error),
             Err(_) => return Ok(None),
         };
         // Not from the cache: another broker may have created the topic this moment, and an id must never change.
-        let own = self.store.topic_policies(topic).await?.unwrap_or_default();
+        let own = self.service.store.topic_policies(topic).await?.unwrap_or_default();
         let drawn = own.get(OWN_PROPERTY).and_then(|own| u128::from_str_radix(own["id"].as_str()?, 16).ok());
         let id = match drawn {
             Some(id) => id,
             None => {
-                let Some(incarnation) = self.store.incarnation(topic).await? else { return Ok(None) };
+                let Some(incarnation) = self.service.store.incarnation(topic).await? else { return Ok(None) };
                 derived_id(topic, incarnation)
             }
         };

@@ -1,0 +1,79 @@
+//! Serves the admin REST, the metrics and the console on the HTTP ports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_common::clock::SharedClock;
+use magnetar_common::net::{Link, Stream, http};
+use magnetar_common::shutdown::Signal;
+use serde_json::json;
+
+use crate::broker::BrokerService;
+use crate::broker::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
+use crate::config::BrokerConfig;
+use crate::namespace::Owner;
+
+pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
+    let plain = Port { number: config.http_port, transport: Transport::Plain };
+    let tls = config.tls.as_ref().map(|tls| Port { number: tls.https_port, transport: Transport::Tls });
+    [plain].into_iter().chain(tls).collect()
+}
+
+pub(super) struct HttpHandler {
+    router: Router,
+    clock: SharedClock,
+    /// After this signal, a connection is closed as soon as its current request is answered.
+    stop: Signal,
+}
+
+impl HttpHandler {
+    pub(super) fn new(service: &Arc<BrokerService>, stop: &Signal) -> Self {
+        let router = crate::console::beside(crate::admin::router(Arc::clone(service)));
+        HttpHandler { router, clock: Arc::clone(&service.clock), stop: stop.clone() }
+    }
+}
+
+impl ConnectionHandler for HttpHandler {
+    fn serve(
+        self: Arc<Self>,
+        stream: Stream,
+        link: Link,
+        login_deadline: Duration,
+    ) -> BoxFuture<'static, ()> {
+        async move {
+            let connection = tokio::io::join(stream.reader, stream.writer);
+            let login_timeout = self.clock.sleep(login_deadline.saturating_sub(self.clock.now()));
+            tokio::select! {
+                () = http::serve(connection, link.clone(), self.router.clone(), self.stop.given()) => {}
+                () = link.overdue(login_timeout) => {}
+            }
+        }
+        .boxed()
+    }
+}
+
+pub(super) struct HttpGreeting;
+
+impl Greeting for HttpGreeting {
+    fn matches(&self, first_bytes: &[u8]) -> bool {
+        let methods = ["GET ", "HEAD ", "PUT ", "POST ", "DELETE "];
+        methods.iter().any(|method| first_bytes.starts_with(method.as_bytes()))
+    }
+
+    fn clients(&self, is_tls: bool) -> &'static str {
+        if is_tls { "https://" } else { "http://" }
+    }
+
+    fn right_port(&self, broker: &Owner) -> String {
+        format!("HTTP (the admin REST, the console) is on port {}", port_of(&broker.http_url))
+    }
+
+    fn encode_error(&self, reason: String) -> Vec<u8> {
+        let body = json!({ "reason": reason }).to_string();
+        let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close";
+        format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into()
+    }
+}
