@@ -1,66 +1,13 @@
 //! The records of clusters, tenants, namespaces and topics, the topics in memory, and which broker serves what.
-//!
-//! The protocol and the admin API call it for every name a client mentions. It must never know of commands, HTTP or
-//! entries. Records live in the metadata store in the form in which Pulsar keeps them there.
 
-mod bookie_affinity;
-mod bootstrap;
-mod broker_settings;
-mod cluster_records;
-mod common_policies;
-mod error;
-mod heartbeat;
-mod isolation;
-mod loading;
-mod local_policies;
-mod marks;
-mod membership;
-mod ownership;
-mod partitions;
-mod policies;
-mod policy_cache;
-mod policy_watch;
-mod records;
-mod registry;
-mod removal;
-mod scalable_topics;
-mod schemas;
-mod settings;
-mod store;
-#[cfg(test)]
-mod tests;
-mod topic_feed;
 pub mod topic_list;
-mod topic_policies;
-mod topic_watch;
-mod written;
 
-pub use bookie_affinity::BookieAffinityGroup;
-pub use bootstrap::bootstrap;
-pub use broker_settings::{BrokerSettings, LOOKUPS};
-pub use error::{LoadError, StoreError};
-pub use heartbeat::{heartbeat_of, is_heartbeat};
-pub use loading::{LoadTopic, Purpose};
-pub(crate) use marks::{Mark, Mode, Target};
-pub use membership::cluster_name;
-pub use ownership::{
-    Asked, Boundaries, Brokers, BundleError, Cluster, ClusterSettings, Directory, HandOver, Located, Owner,
-    Ownership, Peers, SingleBroker, SplitAt,
+pub use magnetar_broker_core::namespace::{
+    Asked, AutoCreate, AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup,
+    Boundaries, BrokerSettings, Brokers, BundleError, Cluster, ClusterData, ClusterSettings, Directory,
+    HandOver, LOOKUPS, LoadError, LoadTopic, Located, NamespaceStore, Others, Owner, Ownership,
+    PartitionedTopicMetadata, Peers, Policies, PolicyCache, PolicyChanges, Purpose, SchemaRecord,
+    SchemaRegistry, SingleBroker, SplitAt, StoreError, TOPIC_POLICIES, TenantInfo, TopicChange, TopicFeed,
+    TopicFeeds, TopicRegistry, TopicWatch, Written, bootstrap, cluster_name, follow_policies, heartbeat_of,
+    is_heartbeat, recording, topic_policies_key, version_bytes, version_of,
 };
-pub use policies::{
-    AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, ClusterData, Others, PartitionedTopicMetadata,
-    Policies, TenantInfo,
-};
-pub use policy_cache::PolicyCache;
-pub use policy_watch::follow_policies;
-pub(crate) use policy_watch::tell_policies;
-pub use records::PolicyChanges;
-pub use registry::{AutoCreate, TopicRegistry};
-pub(crate) use scalable_topics::scalable_topic_of;
-pub(crate) use schemas::{SCHEMAS, parent as schemas_key};
-pub use schemas::{SchemaRecord, SchemaRegistry, version_bytes, version_of};
-pub use store::NamespaceStore;
-pub use topic_feed::{TopicFeed, TopicFeeds};
-pub use topic_policies::{TOPIC_POLICIES, topic_policies_key};
-pub use topic_watch::{TopicChange, TopicWatch};
-pub use written::{Written, recording};

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use magnetar_broker_core::protocol::{ConnectionHandler, Protocol};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::net::{ADMISSION_TIME, Link, Stream, quic};
 use magnetar_common::open_files::Refusals;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 
-use super::BrokerService;
 use super::http::HttpGreeting;
 use super::ports::BoundPort;
 use super::wrong_port;
-use crate::broker::protocol::{ConnectionHandler, Protocol};
 
 /// After a failed accept, so that a lasting cause does not take a whole core.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

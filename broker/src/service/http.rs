@@ -6,15 +6,14 @@ use std::time::Duration;
 use axum::Router;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream, http};
 use magnetar_common::shutdown::Signal;
 use serde_json::json;
-
-use crate::broker::BrokerService;
-use crate::broker::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
-use crate::config::BrokerConfig;
-use crate::namespace::Owner;
 
 pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
     let plain = Port { number: config.http_port, transport: Transport::Plain };
@@ -31,7 +30,8 @@ pub(super) struct HttpHandler {
 
 impl HttpHandler {
     pub(super) fn new(service: &Arc<BrokerService>, stop: &Signal) -> Self {
-        let router = crate::console::beside(crate::admin::router(Arc::clone(service)));
+        let router =
+            magnetar_broker_admin::console::beside(magnetar_broker_admin::router(Arc::clone(service)));
         HttpHandler { router, clock: Arc::clone(&service.clock), stop: stop.clone() }
     }
 }

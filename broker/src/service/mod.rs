@@ -4,11 +4,7 @@
 //! [`BrokerService`] that it puts together.
 
 mod accept;
-mod balancing;
-mod group_rates;
 mod http;
-mod idle;
-pub(crate) mod loader;
 mod ports;
 mod protocols;
 mod start;
@@ -17,5 +13,3 @@ mod tests;
 mod wrong_port;
 
 pub use start::{Broker, StartError};
-
-use crate::broker::BrokerService;

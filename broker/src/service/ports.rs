@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::protocol::{Port, Protocol, Registration, Transport};
+use magnetar_broker_pulsar::PulsarProtocol;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::{Offer, TlsServer};
 use magnetar_common::net::{Listener, Network, quic};
 use magnetar_common::open_files::Peers;
 
 use super::{StartError, http};
-use crate::broker::protocol::{Port, Protocol, Registration, Transport};
-use crate::config::BrokerConfig;
-use crate::namespace::{Owner, StoreError};
-use crate::protocol::PulsarProtocol;
 
 pub(super) struct BoundPort {
     pub(super) port: Port,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::broker::protocol::Protocol;
-use crate::protocol::PulsarProtocol;
-use crate::protocol::kafka::KafkaProtocol;
+use magnetar_broker_core::protocol::Protocol;
+use magnetar_broker_kafka::KafkaProtocol;
+use magnetar_broker_pulsar::PulsarProtocol;
 
 /// Returns a new instance of every protocol.
 pub(super) fn all() -> Vec<Arc<dyn Protocol>> {

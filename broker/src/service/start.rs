@@ -5,6 +5,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_core::balance::{BrokerRecord, Listener};
+use magnetar_broker_core::config::{BrokerConfig, Membership};
+use magnetar_broker_core::deletion::{delete_unused, resume_deletions};
+use magnetar_broker_core::namespace::{
+    Cluster, ClusterData, ClusterSettings, LoadTopic, Owner, PolicyCache, StoreError, bootstrap,
+    follow_policies,
+};
+use magnetar_broker_core::protocol::Registration;
+use magnetar_broker_core::service::loader::Loader;
+use magnetar_broker_core::service::{BrokerService, EntryStore, balancing, group_rates, idle, policy_store};
+use magnetar_broker_core::{controller, unloaded};
+use magnetar_broker_kafka::KafkaProtocol;
+use magnetar_broker_log::managed_ledger::MlEnv;
+use magnetar_broker_topic::policies::PolicySource;
+use magnetar_broker_topic::{
+    ProducerNames, ResourceGroups, StoreElsewhere, TailBudget, TopicEnv, TopicLimits,
+};
 use magnetar_common::Environment;
 use magnetar_common::identity::{Authenticator, ConfigError};
 use magnetar_common::metadata::SharedMetadata;
@@ -17,23 +34,8 @@ use tokio::task::JoinHandle;
 
 use super::accept::Acceptor;
 use super::http::HttpHandler;
-use super::loader::Loader;
 use super::ports::Ports;
-use super::{balancing, group_rates, idle, protocols};
-use crate::balance::{BrokerRecord, Listener};
-use crate::broker::protocol::Registration;
-use crate::broker::{
-    BrokerService, EntryStore, delete_unused, policy_store, resume_deletions, scalable, unloaded,
-};
-use crate::config::{BrokerConfig, Membership};
-use crate::managed_ledger::MlEnv;
-use crate::namespace::{
-    Cluster, ClusterData, ClusterSettings, LoadTopic, Owner, PolicyCache, StoreError, bootstrap,
-    follow_policies,
-};
-use crate::policies::PolicySource;
-use crate::protocol::kafka::KafkaProtocol;
-use crate::topic::{ProducerNames, ResourceGroups, StoreElsewhere, TailBudget, TopicEnv, TopicLimits};
+use super::protocols;
 
 /// Counts the starts of brokers: part of the producer names that they make up (as in Pulsar).
 const PRODUCER_NAMES: &str = "/counters/producer-name";
@@ -164,7 +166,7 @@ impl Broker {
         );
         let following = tokio::spawn(following);
         let (stop_accepting, connections, http_connections) = (Signal::new(), Gate::new(), Gate::new());
-        tokio::spawn(scalable::follow_records(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(controller::follow_records(Arc::clone(&service), stop_accepting.clone()));
         let mut accepting = Vec::new();
         for (protocol, bound) in ports.of_protocols {
             let handler = protocol.listen(&service);
@@ -183,7 +185,7 @@ impl Broker {
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(unloaded::look_after(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(scalable::look_after(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(controller::look_after(Arc::clone(&service), stop_accepting.clone()));
         if let Some(cluster) = &service.cluster {
             // From here on others send clients here.
             let peers = Arc::new(service.peers.clone());

@@ -4,6 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::namespace::Policies;
+use magnetar_broker_pulsar::outbound::{ConnectionId, Outbound};
+use magnetar_broker_topic::{AccessMode, AddProducer, Handle, ProducerKey};
 use magnetar_common::Environment;
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
 use magnetar_common::topic_name::TopicName;
@@ -14,10 +18,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::config::BrokerConfig;
-use crate::namespace::Policies;
-use crate::protocol::outbound::{ConnectionId, Outbound};
-use crate::topic::{AccessMode, AddProducer, Handle, ProducerKey};
 
 async fn start(config: BrokerConfig) -> Result<Broker, StartError> {
     let metadata: SharedMetadata = Arc::new(MemoryStore::new());

@@ -3,13 +3,13 @@
 use std::io::Cursor;
 use std::time::Duration;
 
+use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::protocol::{Greeting, port_of};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::http::HttpGreeting;
-use crate::broker::BrokerService;
-use crate::broker::protocol::{Greeting, port_of};
-use crate::namespace::Owner;
 
 /// A client that sends nothing for this long is assumed to be at the right port. One at the wrong port has as long to read the
 /// error.

@@ -1,0 +1,79 @@
+//! Looks through a backlog: how many messages it has, and what entry filters would take out of it.
+
+use axum::Json;
+use magnetar_broker_topic::{PeekedEntry, is_filtered};
+use serde::Serialize;
+
+use super::error::AdminResult;
+use super::extract::{Body, Subscription, Topic};
+use super::message_id::MessageId;
+use super::{Service, entries, targets};
+
+/// Entries looked at; as many as Pulsar's brokers look at.
+const ENTRIES_MAX: u64 = 10_000;
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Analysis {
+    entries: u64,
+    messages: u64,
+    filter_rejected_entries: u64,
+    filter_accepted_entries: u64,
+    filter_rescheduled_entries: u64,
+    filter_rejected_messages: u64,
+    filter_accepted_messages: u64,
+    filter_rescheduled_messages: u64,
+    /// There is more than was looked at.
+    aborted: bool,
+    first_message_id: Option<String>,
+    last_message_id: Option<String>,
+}
+
+/// The body may name the first message to look at. 405 for a partitioned topic: ask about a partition.
+pub(super) async fn analyze(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<Json<Analysis>> {
+    let handle = targets::load(&service, &topic).await?;
+    let arguments = handle.subscription_properties(&name, None).await?;
+    let is_on = service.policies.of(&topic).await?.filter_by_properties;
+    let mut backlog = handle.backlog(&name).await?;
+    if let Some(id) = body.optional_json::<MessageId>()?
+        && let Some((first, _)) = id.entry()?
+    {
+        backlog.skip_to(first);
+    }
+    let mut analysis = Analysis::default();
+    loop {
+        let entries = backlog.next().await?;
+        if entries.is_empty() {
+            return Ok(Json(Analysis { aborted: backlog.was_left(), ..analysis }));
+        }
+        for entry in entries {
+            if analysis.entries >= ENTRIES_MAX {
+                return Ok(Json(Analysis { aborted: true, ..analysis }));
+            }
+            let is_rejected = is_on && is_filtered(&arguments, &entry);
+            analysis.add(&entry, is_rejected)?;
+        }
+    }
+}
+
+impl Analysis {
+    fn add(&mut self, entry: &PeekedEntry, is_rejected: bool) -> AdminResult<()> {
+        let messages = u64::from(entries::messages_in(entry)?);
+        self.entries += 1;
+        self.messages += messages;
+        let (entries, of_them) = match is_rejected {
+            true => (&mut self.filter_rejected_entries, &mut self.filter_rejected_messages),
+            false => (&mut self.filter_accepted_entries, &mut self.filter_accepted_messages),
+        };
+        (*entries, *of_them) = (*entries + 1, *of_them + messages);
+        let id = entry.position.to_string();
+        self.first_message_id.get_or_insert_with(|| id.clone());
+        self.last_message_id = Some(id);
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! `/bookies`: which bookies there are, and in which racks and groups they stand. Brokers and bookies watch the record.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_common::layout;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, InPath, Params};
+use super::routes::Need::Superuser;
+use super::routes::get;
+use super::{Routes, Service};
+
+/// Groups, with the bookies in each.
+type Racks = BTreeMap<String, BTreeMap<String, Place>>;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Place {
+    rack: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hostname: Option<String>,
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/bookies/all", get(Superuser, list))
+        .route("/bookies/racks-info", get(Superuser, racks))
+        .route(
+            "/bookies/racks-info/{bookie}",
+            get(Superuser, rack).post(Superuser, place).delete(Superuser, remove),
+        )
+}
+
+async fn list(service: Service) -> AdminResult<Json<Value>> {
+    let names = service.store.settings(layout::COOKIES).await?;
+    let bookies: Vec<Value> = names.iter().map(|name| json!({ "bookieId": name })).collect();
+    Ok(Json(json!({ "bookies": bookies })))
+}
+
+async fn stored(service: &Service) -> AdminResult<Racks> {
+    Ok(service.store.setting(layout::BOOKIE_RACKS).await?.unwrap_or_default())
+}
+
+async fn racks(service: Service) -> AdminResult<Json<Racks>> {
+    Ok(Json(stored(&service).await?))
+}
+
+async fn rack(service: Service, InPath(bookie): InPath<String>) -> AdminResult<Json<Place>> {
+    let found = stored(&service).await?.into_values().find_map(|mut group| group.remove(&bookie));
+    found.map(Json).ok_or_else(|| AdminError::not_found(format!("a rack of bookie {bookie}")))
+}
+
+async fn place(
+    service: Service,
+    InPath(bookie): InPath<String>,
+    params: Params,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let group = params.get("group").filter(|group| !group.trim().is_empty());
+    let group = group.ok_or_else(|| AdminError::precondition("name the bookie's group: …?group=default"))?;
+    let place: Place = body.json()?;
+    if place.rack.trim_matches('/').is_empty() {
+        return Err(AdminError::precondition("name the bookie's rack, as in /region/rack"));
+    }
+    let change = |racks: &mut Racks| {
+        forget(racks, &bookie);
+        racks.entry(group.to_owned()).or_default().insert(bookie.clone(), place.clone());
+        Ok(())
+    };
+    service.store.change_setting(layout::BOOKIE_RACKS, "the racks of bookies", change).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, InPath(bookie): InPath<String>) -> AdminResult<NoContent> {
+    let change = |racks: &mut Racks| match forget(racks, &bookie) {
+        true => Ok(()),
+        false => Err(StoreError::NotFound(format!("a rack of bookie {bookie}"))),
+    };
+    service.store.change_setting(layout::BOOKIE_RACKS, "the racks of bookies", change).await?;
+    Ok(NoContent)
+}
+
+/// Whether it was there.
+fn forget(racks: &mut Racks, bookie: &str) -> bool {
+    let found = racks.values_mut().filter_map(|group| group.remove(bookie)).count() > 0;
+    racks.retain(|_, group| !group.is_empty());
+    found
+}

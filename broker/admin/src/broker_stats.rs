@@ -1,0 +1,158 @@
+//! `/broker-stats`: load, metrics and statistics of this broker.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use magnetar_broker_core::balance::{BrokerRecord, BundleStats, Parts};
+use magnetar_broker_topic::TopicStats;
+use magnetar_common::topic_name::TopicName;
+use magnetar_common::usage;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, InPath};
+use super::policies::object_at;
+use super::routes::Need::{self, Broker, Superuser};
+use super::routes::{get, post};
+use super::{Routes, Service, brokers, targets};
+use crate::metrics;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/broker-stats/load-report", get(Superuser, load_report))
+        .route("/broker-stats/metrics", get(Need::Metrics, metrics))
+        .route("/broker-stats/mbeans", get(Superuser, process))
+        .route("/broker-stats/topics", get(Superuser, topics))
+        .route("/broker-stats/destinations", get(Superuser, topics))
+        .route("/broker-stats/allocator-stats/{allocator}", get(Superuser, allocator))
+        .route("/broker-stats/resource-groups/{broker}", post(Broker, divide_rates))
+}
+
+/// One line of metrics, as Pulsar's tools read them.
+#[derive(Serialize)]
+struct Metrics {
+    metrics: BTreeMap<String, f64>,
+    dimensions: BTreeMap<String, String>,
+}
+
+/// How busy this broker is, with each of its bundles. The leader asks for it every few seconds.
+async fn load_report(service: Service) -> AdminResult<Response> {
+    let record = match &service.cluster {
+        Some(cluster) => cluster.report(),
+        None => alone(&service).await,
+    };
+    let Value::Object(mut report) = serde_json::to_value(record).map_err(AdminError::internal)? else {
+        return Err(AdminError::internal("a report is an object"));
+    };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpu = cpu_percent(service.clock.now());
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+    let memory = usage::resident_bytes().map_or(0.0, mib);
+    report.insert("cpu".into(), json!({ "usage": cpu, "limit": cores * 100 }));
+    report
+        .insert("memory".into(), json!({ "usage": memory, "limit": mib(magnetar_common::memory::limit()) }));
+    Ok(Json(report).into_response())
+}
+
+/// In percent of one processor, over at least `WINDOW`.
+fn cpu_percent(now: Duration) -> f64 {
+    const WINDOW: Duration = Duration::from_secs(5);
+    static BEFORE: Mutex<(Duration, Duration)> = Mutex::new((Duration::ZERO, Duration::ZERO));
+    let spent = usage::cpu_time().unwrap_or_default();
+    let mut before = BEFORE.lock().unwrap_or_else(PoisonError::into_inner);
+    let ((began, had), seconds) = (*before, now.saturating_sub(before.0).as_secs_f64());
+    if now >= began + WINDOW {
+        *before = (now, spent);
+    }
+    spent.saturating_sub(had).as_secs_f64() / seconds.max(0.001) * 100.0
+}
+
+/// The report of the only broker of a cluster, which keeps none.
+async fn alone(service: &Service) -> BrokerRecord {
+    let handles = service.topics.loaded();
+    let mut record = BrokerRecord {
+        broker_id: brokers::id(service).to_owned(),
+        broker_version_string: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),
+        persistent_topics_enabled: true,
+        load_report_type: "LocalBrokerData".into(),
+        web_service_url: service.advertised.http_url.clone(),
+        pulsar_service_url: service.advertised.broker_url.clone(),
+        last_update: service.clock.unix_ms(),
+        num_topics: handles.len() as u64,
+        ..BrokerRecord::default()
+    };
+    let mut all = BundleStats::default();
+    metrics::stats_of(handles).await.iter().for_each(|(_, stats)| all.add(stats));
+    record.add(&all);
+    record
+}
+
+/// The metrics of `/metrics/`, grouped by their labels.
+async fn metrics(service: Service) -> AdminResult<Json<Vec<Metrics>>> {
+    let text = metrics::exposition(&service).await.map_err(AdminError::internal)?;
+    let mut by_labels: BTreeMap<BTreeMap<String, String>, BTreeMap<String, f64>> = BTreeMap::new();
+    for (name, labels, value) in text.lines().filter_map(metrics::parse_line) {
+        by_labels.entry(labels).or_default().insert(name, value);
+    }
+    Ok(Json(by_labels.into_iter().map(|(dimensions, metrics)| Metrics { metrics, dimensions }).collect()))
+}
+
+/// Pulsar's broker describes its virtual machine here; this one its process.
+async fn process(service: Service) -> Json<Vec<Metrics>> {
+    let cpu = usage::cpu_time().map(|time| ("process_cpu_seconds_total".to_owned(), time.as_secs_f64()));
+    let memory =
+        usage::resident_bytes().map(|bytes| ("process_resident_memory_bytes".to_owned(), bytes as f64));
+    let dimensions = [("cluster".to_owned(), service.config.cluster.clone())].into();
+    Json(vec![Metrics { metrics: cpu.into_iter().chain(memory).collect(), dimensions }])
+}
+
+/// The stats of every topic in memory, by namespace, bundle and kind.
+async fn topics(service: Service) -> AdminResult<Json<Value>> {
+    let mut all = Map::new();
+    let of_topics: Vec<(TopicName, TopicStats)> = metrics::stats_of(service.topics.loaded()).await;
+    for (topic, stats) in of_topics {
+        // A broker's heartbeat is in no namespace.
+        if service.store.namespace(topic.namespace()).await?.is_none() {
+            continue;
+        }
+        let bundles = targets::bundles(&service, topic.namespace()).await?;
+        let place =
+            [topic.namespace().to_string(), bundles.find(topic.bundle_hash()), topic.scheme().to_owned()];
+        let mut at = &mut all;
+        for part in &place {
+            at = object_at(at, part);
+        }
+        at.insert(topic.to_string(), serde_json::to_value(stats).map_err(AdminError::internal)?);
+    }
+    Ok(Json(Value::Object(all)))
+}
+
+/// Brokers call it at the leader: it divides the rates of resource groups among them.
+async fn divide_rates(
+    service: Service,
+    InPath(broker): InPath<String>,
+    body: Body,
+) -> AdminResult<Json<BTreeMap<String, Parts>>> {
+    let used: BTreeMap<String, Parts> = body.json()?;
+    if used.values().flatten().any(|part| !part.is_finite()) {
+        return Err(AdminError::bad_request("a part is a number"));
+    }
+    Ok(Json(service.divide_rates(&broker, used)))
+}
+
+/// There are no arenas here: the memory of the process stands in their place.
+async fn allocator() -> Json<Value> {
+    let resident = usage::resident_bytes().unwrap_or_default();
+    Json(json!({
+        "numDirectArenas": 0,
+        "numHeapArenas": 0,
+        "usedDirectMemory": 0,
+        "usedHeapMemory": resident,
+        "directArenas": [],
+        "heapArenas": [],
+    }))
+}

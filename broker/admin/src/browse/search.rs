@@ -1,0 +1,297 @@
+//! Looks through entries for one page of messages. A page has a bound of work and of size, and can end within a batch.
+
+use std::borrow::Cow;
+
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
+use bytes::Bytes;
+use magnetar_broker_message::schemas::{Codec, Format};
+use magnetar_broker_topic::timestamp::iso8601;
+use magnetar_common::text::hex;
+use magnetar_proto::ids::Position;
+use magnetar_proto::pulsar::message::decode_base64;
+use memchr::memmem::Finder;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::opened::{Opened, Part, SchemaRef};
+use super::{Id, Message, Query};
+
+/// Bytes unpacked and decoded for a page.
+const WORK_MAX: usize = 16 << 20;
+const MESSAGE_WORK: usize = 100;
+const PAGE_BYTES: usize = 512 << 10;
+const SCHEMAS_MAX: usize = 16;
+/// More than a message has, unless it was compressed. In hex it fits into one broker's answer to another.
+const SHOWN_BYTES_MAX: usize = 6 << 20;
+
+/// `GET …/messages/page`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Page {
+    pub(crate) messages: Vec<Message>,
+    /// The first message that was not looked at.
+    pub(crate) next: Id,
+    /// When the last one that was looked at was published, in ms since 1970.
+    pub(crate) reached_ms: u64,
+    pub(crate) searched: u64,
+    pub(crate) entries_left: u64,
+    /// Behind the last entry of the topic.
+    pub(crate) end: Id,
+}
+
+pub(crate) struct Search {
+    pub(crate) page: Page,
+    filter: Filter,
+    codecs: Vec<(Option<SchemaRef>, Codec)>,
+    work: usize,
+    page_bytes: usize,
+}
+
+struct Filter {
+    query: Query,
+    grep: Option<Finder<'static>>,
+    /// The key in both ways in which it can be stored.
+    key: Option<[Finder<'static>; 2]>,
+}
+
+impl Search {
+    pub(crate) fn new(query: Query, next: Id, end: Id) -> Search {
+        let page = Page { messages: Vec::new(), next, reached_ms: 0, searched: 0, entries_left: 0, end };
+        let key = query
+            .key
+            .as_ref()
+            .map(|key| [key, &BASE64_STANDARD_NO_PAD.encode(key)].map(|form| Finder::new(form).into_owned()));
+        let filter =
+            Filter { key, grep: query.grep.as_ref().map(|text| Finder::new(text).into_owned()), query };
+        Search { page, filter, codecs: vec![(None, Codec::default())], work: 0, page_bytes: 0 }
+    }
+
+    /// Bytes of a page.
+    pub(crate) fn room(&self) -> usize {
+        self.filter.query.page_bytes.map_or(PAGE_BYTES, |bytes| (bytes as usize).clamp(1, PAGE_BYTES))
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.work >= WORK_MAX
+            || self.page_bytes >= self.room()
+            || self.codecs.len() > SCHEMAS_MAX
+            || self.filter.query.limit.is_some_and(|limit| self.page.messages.len() as u64 >= limit)
+    }
+
+    pub(crate) fn learn(&mut self, schema: SchemaRef, codec: Codec) {
+        self.codecs.push((Some(schema), codec));
+    }
+
+    /// Takes the next entry; one that it has seen already is passed over. An error names a schema that it must
+    /// [learn](Self::learn) before it is given the entry again.
+    pub(crate) fn look(
+        &mut self,
+        position: Position,
+        stored: &Bytes,
+        is_acked: impl Fn(u32) -> bool,
+    ) -> Result<(), SchemaRef> {
+        let from = self.page.next;
+        if position < from.position || self.is_full() {
+            return Ok(());
+        }
+        let entry = Opened::new(stored);
+        let first = from.index.filter(|_| position == from.position && entry.count() > 1).unwrap_or(0);
+        // A marker is from a broker for brokers.
+        let mut parts = entry.metadata.marker_type.is_none().then(|| entry.parts());
+        if self.filter.rules_out(&entry) {
+            self.page.searched += u64::from(entry.count().saturating_sub(first));
+            (self.page.reached_ms, parts) = (entry.metadata.publish_time, None);
+        }
+        for (index, part) in (0..).zip(parts.iter_mut().flatten()).skip(first as usize) {
+            self.page.next = Id { position, index: (entry.count() > 1).then_some(index), ..from };
+            if self.is_full() {
+                return Ok(());
+            }
+            if !is_acked(index) {
+                self.look_at(&entry, &part)?;
+                self.page.searched += 1;
+            }
+            self.page.reached_ms = entry.metadata.publish_time;
+            self.work += MESSAGE_WORK;
+        }
+        self.work += stored.len().max(entry.metadata.uncompressed_size() as usize);
+        self.page.next =
+            Id { position: Position::new(position.ledger_id, position.entry_id.next()), index: None, ..from };
+        Ok(())
+    }
+
+    fn look_at(&mut self, entry: &Opened, part: &Part) -> Result<(), SchemaRef> {
+        if !self.filter.has_key(part) {
+            return Ok(());
+        }
+        let schema = entry.schema_of(part);
+        let Some((_, codec)) = self.codecs.iter().find(|(known, _)| *known == schema) else {
+            return schema.map_or(Ok(()), Err);
+        };
+        let bytes = &part.payload[..part.payload.len().min(SHOWN_BYTES_MAX)];
+        let shown = codec.decodes().then(|| codec.show(bytes, &mut self.work));
+        let searched = match &shown {
+            Some((Format::Decoded, json)) => json.as_bytes(),
+            _ => &part.payload,
+        };
+        if !self.filter.has_text(part, searched) || !self.filter.has_values(part, searched) {
+            return Ok(());
+        }
+        let (format, text) = match shown {
+            _ if part.metadata.null_value() => (Format::Null, "".into()),
+            _ if self.filter.query.hex => (Format::Hex, hex(bytes).into()),
+            shown => shown.unwrap_or_else(|| codec.show(bytes, &mut self.work)),
+        };
+        let end = self.filter.query.cut.map_or(text.len(), |cut| text.floor_char_boundary(cut as usize));
+        let is_cut = end < text.len() || bytes.len() < part.payload.len();
+        let message = Message {
+            id: self.page.next,
+            time: iso8601(entry.metadata.publish_time),
+            key: key(part).map(Cow::into_owned),
+            properties: part
+                .metadata
+                .properties
+                .iter()
+                .map(|pair| (pair.key.clone(), pair.value.clone()))
+                .collect(),
+            producer: entry.metadata.producer_name.clone(),
+            size: part.payload.len(),
+            format,
+            payload: text[..end].to_owned(),
+            note: part.note.or(is_cut.then_some("cut")).map(str::to_owned),
+        };
+        self.page_bytes += message.cost();
+        self.page.messages.push(message);
+        Ok(())
+    }
+}
+
+/// A key of bytes is stored in base64; it is shown as text if it is one.
+fn key(part: &Part) -> Option<Cow<'_, str>> {
+    let stored = part.metadata.partition_key.as_deref()?;
+    let text = || {
+        String::from_utf8(decode_base64(stored.as_bytes())?.into())
+            .ok()
+            .filter(|text| !text.contains(char::is_control))
+    };
+    Some(part.metadata.partition_key_b64_encoded().then(text).flatten().map_or(stored.into(), Cow::Owned))
+}
+
+impl Filter {
+    /// Most batches need not be taken apart.
+    fn rules_out(&self, entry: &Opened) -> bool {
+        entry.count() > 1
+            && self
+                .key
+                .as_ref()
+                .is_some_and(|forms| forms.iter().all(|form| form.find(&entry.payload).is_none()))
+    }
+
+    fn has_key(&self, part: &Part) -> bool {
+        self.query.key.as_deref().is_none_or(|wanted| key(part).as_deref() == Some(wanted))
+    }
+
+    fn has_text(&self, part: &Part, payload: &[u8]) -> bool {
+        let Some(grep) = &self.grep else { return true };
+        let is_in = |text: &str| grep.find(text.as_bytes()).is_some();
+        grep.find(payload).is_some()
+            || key(part).is_some_and(|key| is_in(&key))
+            || part.metadata.properties.iter().any(|pair| is_in(&pair.value))
+    }
+
+    fn has_values(&self, part: &Part, payload: &[u8]) -> bool {
+        let mut conditions = self.query.conditions.iter().filter_map(|condition| condition.split_once('='));
+        conditions
+            .all(|(name, wanted)| part.property(name) == Some(wanted) || has_field(payload, name, wanted))
+    }
+}
+
+fn has_field(json: &[u8], path: &str, wanted: &str) -> bool {
+    let Ok(json) = str::from_utf8(json) else { return false };
+    // Most payloads need not be parsed.
+    if json.len() > SHOWN_BYTES_MAX || !(json.contains(wanted) || json.contains('\\')) {
+        return false;
+    }
+    let Ok(root) = serde_json::from_str::<Value>(json) else { return false };
+    let found = path
+        .split('.')
+        .try_fold(&root, |value, name| value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?)));
+    match root.get(path).or(found) {
+        Some(Value::String(text)) => text == wanted,
+        found => found.is_some() && found == wanted.parse::<Value>().ok().as_ref(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use magnetar_proto::pulsar::{api, batch, entry};
+
+    use super::*;
+
+    fn batch_of(texts: &[&str], claimed: i32) -> Bytes {
+        let mut payload = BytesMut::new();
+        batch::encode(texts.iter().map(|text| (Default::default(), text.as_bytes())), &mut payload);
+        entry::build(
+            &api::MessageMetadata { num_messages_in_batch: Some(claimed), ..Default::default() },
+            &payload,
+        )
+    }
+
+    fn page(query: Query, from: &str, stored: &Bytes) -> Page {
+        let from: Id = from.parse().unwrap();
+        let mut search = Search::new(query, from, from);
+        search.look(from.position, stored, |_| false).unwrap();
+        search.page
+    }
+
+    #[test]
+    fn the_next_page_goes_on_within_the_batch() {
+        let (stored, two) = (batch_of(&["a", "b", "c"], 3), Query { limit: Some(2), ..Query::default() });
+        for (from, texts, next) in [("1:0", "ab", "1:0:-1:2"), ("1:0:-1:2", "c", "1:1")] {
+            let page = page(two.clone(), from, &stored);
+            let found: String = page.messages.into_iter().map(|message| message.payload).collect();
+            assert_eq!((&*found, &*page.next.to_string()), (texts, next));
+        }
+    }
+
+    #[test]
+    fn a_batch_that_claims_too_much_shows_what_it_has_and_says_so() {
+        let found = page(Query::default(), "1:0", &batch_of(&["a"], i32::MAX)).messages;
+        assert_eq!(
+            found.iter().map(|message| message.note.as_deref()).collect::<Vec<_>>(),
+            [None, Some("damaged")]
+        );
+    }
+
+    #[test]
+    fn a_field_is_found_by_its_path_and_its_whole_value() {
+        let json = br#"{"a":{"b":[12,"\u00e9"]},"x.y":true}"#;
+        for (path, wanted, is_there) in [
+            ("a.b.0", "12", true),
+            ("a.b.0", "1", false),
+            ("a.b.1", "é", true),
+            ("x.y", "true", true),
+            ("b", "a", false),
+        ] {
+            assert_eq!(has_field(json, path, wanted), is_there, "{path}={wanted}");
+        }
+    }
+
+    #[test]
+    fn a_key_of_bytes_is_found_by_its_text() {
+        let keyed = |key: &str| api::SingleMessageMetadata {
+            partition_key: Some(key.into()),
+            partition_key_b64_encoded: Some(true),
+            ..Default::default()
+        };
+        let mut payload = BytesMut::new();
+        batch::encode([(keyed("Ym9i"), &b"1"[..]), (keyed("YW5uYQ=="), b"2")], &mut payload);
+        let stored = entry::build(
+            &api::MessageMetadata { num_messages_in_batch: Some(2), ..Default::default() },
+            &payload,
+        );
+        let found = page(Query { key: Some("anna".into()), ..Query::default() }, "1:0", &stored).messages;
+        assert_eq!(found.iter().map(|message| &message.payload).collect::<Vec<_>>(), ["2"]);
+    }
+}

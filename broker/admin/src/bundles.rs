@@ -1,0 +1,249 @@
+//! The bundles of a namespace: boundaries, owners, unloading and splitting.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{OriginalUri, Query};
+use axum::http::{Method, Uri};
+use axum::response::{IntoResponse, NoContent, Response};
+use magnetar_broker_core::namespace::{BundleError, Cluster, HandOver, Policies, SplitAt, StoreError};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::bundles::{BundleRange, Bundles};
+use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
+use serde::Serialize;
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, Last, Namespace, Params};
+use super::redirect::redirect;
+use super::routes::Need::{Broker, Lookup, Superuser, TenantAdmin};
+use super::routes::{get, put};
+use super::{Routes, Service, targets};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/bundles", get(Superuser, served))
+        .route("/namespaces/{tenant}/{namespace}/bundles", get(Lookup, list))
+        .route("/namespaces/{tenant}/{namespace}/unload", put(Superuser, unload_all))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/unload", put(Superuser, unload))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/split", put(Superuser, split))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/topicHashPositions", get(TenantAdmin, positions))
+        .route("/namespaces/{tenant}/{namespace}/{bundle}/takeOver", put(Broker, take_over))
+}
+
+impl From<BundleError> for AdminError {
+    fn from(error: BundleError) -> Self {
+        match error {
+            BundleError::Store(error) => error.into(),
+            BundleError::NotHere(_) | BundleError::NotTaken(..) => Self::conflict(error.to_string()),
+            BundleError::Unknown(..) | BundleError::NoSuchBoundary(_) | BundleError::NoSuchBroker(_) => {
+                Self::precondition(error.to_string())
+            }
+        }
+    }
+}
+
+/// `tenant/namespace/range` of every bundle that is served, with the HTTP address of its broker. The only broker of its cluster
+/// serves all of them, and lists none.
+async fn served(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {
+    match &service.cluster {
+        Some(cluster) => Ok(Json(cluster.owners().await?)),
+        None => Ok(Json(BTreeMap::new())),
+    }
+}
+
+async fn list(service: Service, Namespace(name): Namespace) -> AdminResult<Json<Bundles>> {
+    Ok(Json(targets::bundles(&service, &name).await?))
+}
+
+/// The bundle of the path, if it is one.
+async fn parse(service: &BrokerService, name: &NamespaceName, bundle: &str) -> AdminResult<BundleRange> {
+    let unknown = || AdminError::precondition(format!("{bundle} is no bundle of namespace {name}"));
+    let range: BundleRange = bundle.parse().map_err(|_| unknown())?;
+    if targets::bundles(service, name).await?.has(range) { Ok(range) } else { Err(unknown()) }
+}
+
+async fn unload_all(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {
+    let bundles = targets::bundles(&service, &name).await?;
+    let Some(cluster) = &service.cluster else {
+        let topics = service.topics.loaded_of(&name);
+        targets::unload(&service, topics).await?;
+        return Ok(NoContent);
+    };
+    for range in bundles.all() {
+        match cluster.owner_of(&name, range).await? {
+            Some(owner) if owner == service.advertised => match cluster.unload(&name, range, None).await {
+                // Moved or split meanwhile: its topics were closed then.
+                Ok(()) | Err(BundleError::NotHere(_)) => {}
+                Err(error) => return Err(error.into()),
+            },
+            Some(owner) => {
+                let path = format!("/admin/v2/namespaces/{name}/{range}/unload");
+                service.call_broker(&owner, Method::PUT, &path, "").await?;
+            }
+            None => {}
+        }
+    }
+    Ok(NoContent)
+}
+
+async fn unload(
+    service: Service,
+    Namespace(name): Namespace,
+    Last(bundle): Last<String>,
+    params: Params,
+    OriginalUri(uri): OriginalUri,
+) -> AdminResult<Response> {
+    let range = parse(&service, &name, &bundle).await?;
+    let Some(cluster) = &service.cluster else {
+        let mut topics = service.topics.loaded_of(&name);
+        topics.retain(|topic| range.contains(topic.bundle_hash()));
+        targets::unload(&service, topics).await?;
+        return Ok(NoContent.into_response());
+    };
+    if let Some(redirect) = to_owner(&service, cluster, &name, range, &uri).await? {
+        return Ok(redirect);
+    }
+    if cluster.owner_of(&name, range).await?.is_none() {
+        // Without an owner it is as good as unloaded.
+        return Ok(NoContent.into_response());
+    }
+    cluster.unload(&name, range, params.get("destinationBroker")).await?;
+    Ok(NoContent.into_response())
+}
+
+async fn split(
+    service: Service,
+    Namespace(name): Namespace,
+    Last(bundle): Last<String>,
+    params: Params,
+    OriginalUri(uri): OriginalUri,
+    body: Body,
+) -> AdminResult<Response> {
+    let range = parse(&service, &name, &bundle).await?;
+    let cuts = split_at(&params, &body, range)?;
+    let Some(cluster) = &service.cluster else {
+        return split_alone(&service, &name, range, &cuts).await.map(IntoResponse::into_response);
+    };
+    if let Some(redirect) = to_owner(&service, cluster, &name, range, &uri).await? {
+        return Ok(redirect);
+    }
+    // Only its owner can split a bundle: one without an owner is claimed first.
+    if cluster.owner_of(&name, range).await?.is_none() {
+        cluster.acquire(&name, range).await?;
+    }
+    let (mut parts, mut rest) = (Vec::new(), range);
+    for at in cuts {
+        let [below, above] = cluster.split(&name, rest, at).await?;
+        parts.push(below);
+        rest = above;
+    }
+    if params.flag("unload") {
+        for part in parts.into_iter().chain([rest]) {
+            cluster.unload(&name, part, None).await?;
+        }
+    }
+    Ok(NoContent.into_response())
+}
+
+/// The only broker of a cluster keeps all parts.
+async fn split_alone(
+    service: &BrokerService,
+    name: &NamespaceName,
+    range: BundleRange,
+    cuts: &[SplitAt],
+) -> AdminResult<NoContent> {
+    let change = |policies: &mut Policies| {
+        let mut rest = range;
+        for at in cuts {
+            let hashes = service.topics.hashes(name, rest);
+            let cut = at.boundary(rest, hashes).and_then(|at| Some((policies.bundles.split(rest, at)?, at)));
+            let (bundles, boundary) =
+                cut.ok_or_else(|| StoreError::Invalid(format!("bundle {name}/{rest} cannot be cut there")))?;
+            policies.bundles = bundles;
+            rest = policies.bundles.of_hash(boundary);
+        }
+        Ok(())
+    };
+    service.store.update_namespace(name, change).await?;
+    Ok(NoContent)
+}
+
+/// Where to split the bundle, ascending.
+fn split_at(params: &Params, body: &Body, range: BundleRange) -> AdminResult<Vec<SplitAt>> {
+    match params.get("splitAlgorithmName").unwrap_or("range_equally_divide") {
+        "range_equally_divide" => Ok(vec![SplitAt::Middle]),
+        "topic_count_equally_divide" => Ok(vec![SplitAt::TopicCount]),
+        "specified_positions_divide" => {
+            let mut hashes: Vec<u32> = body.optional_json()?.unwrap_or_default();
+            hashes.retain(|hash| *hash > range.low() && range.contains(*hash));
+            hashes.sort_unstable();
+            hashes.dedup();
+            match hashes.is_empty() {
+                true => Err(AdminError::precondition(format!("name hashes inside of {range} to cut it at"))),
+                false => Ok(hashes.into_iter().map(SplitAt::Hash).collect()),
+            }
+        }
+        other => Err(AdminError::precondition(format!(
+            "{other} is not offered; use range_equally_divide, topic_count_equally_divide or specified_positions_divide"
+        ))),
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct HashPositions {
+    namespace: String,
+    bundle: String,
+    topic_hash_positions: BTreeMap<String, u32>,
+}
+
+/// Where a bundle's topics lie in it, to choose where to cut: all, or those that are named, with their partitions.
+async fn positions(
+    service: Service,
+    Namespace(name): Namespace,
+    Last(bundle): Last<String>,
+    Query(wanted): Query<Vec<(String, String)>>,
+) -> AdminResult<Json<HashPositions>> {
+    let range = parse(&service, &name, &bundle).await?;
+    let wanted = wanted.iter().filter(|(key, _)| key == "topics");
+    let wanted: Vec<TopicName> =
+        wanted.map(|(_, topic)| decode(topic).unwrap_or_default().parse()).collect::<Result<_, _>>()?;
+    let mut topics = service.store.topics(&name).await?;
+    topics.retain(|topic| {
+        let is_wanted =
+            wanted.is_empty() || wanted.contains(topic) || wanted.contains(&topic.without_partition());
+        is_wanted && range.contains(topic.bundle_hash())
+    });
+    let topic_hash_positions = topics.iter().map(|topic| (topic.to_string(), topic.bundle_hash())).collect();
+    Ok(Json(HashPositions { namespace: name.to_string(), bundle, topic_hash_positions }))
+}
+
+/// Brokers call it at the next owner of a bundle that they hand over.
+async fn take_over(
+    service: Service,
+    Namespace(name): Namespace,
+    Last(bundle): Last<String>,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let request: HandOver = body.json()?;
+    let unknown = |_| AdminError::precondition(format!("{bundle} is no range of hashes"));
+    let range: BundleRange = bundle.parse().map_err(unknown)?;
+    let Some(cluster) = &service.cluster else {
+        return Err(AdminError::precondition("the only broker of a cluster takes no bundles from others"));
+    };
+    cluster.take_over(&name, range, request).await?;
+    Ok(NoContent)
+}
+
+/// The redirect to the bundle's owner, if that is another broker.
+async fn to_owner(
+    service: &BrokerService,
+    cluster: &Arc<Cluster>,
+    name: &NamespaceName,
+    range: BundleRange,
+    uri: &Uri,
+) -> AdminResult<Option<Response>> {
+    let owner = cluster.owner_of(name, range).await?.filter(|owner| *owner != service.advertised);
+    Ok(owner.map(|owner| redirect(&owner, uri, false)))
+}

@@ -1,0 +1,94 @@
+//! `/clusters`: the records of clusters, and which of them are peers.
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::namespace::ClusterData;
+use magnetar_common::layout;
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult, not_part};
+use super::extract::{Body, InPath, Params};
+use super::routes::Need::{Login, Superuser};
+use super::routes::get;
+use super::{Routes, Service};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/clusters", get(Login, list))
+        .route(
+            "/clusters/{cluster}",
+            get(Superuser, read).put(Superuser, create).post(Superuser, update).delete(Superuser, remove),
+        )
+        .route("/clusters/{cluster}/peers", get(Superuser, peers).post(Superuser, set_peers))
+        .route("/clusters/{cluster}/migrate", get(Superuser, migration).post(Superuser, migrate))
+}
+
+async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {
+    Ok(Json(service.store.clusters().await?))
+}
+
+async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<ClusterData>> {
+    let found = service.store.cluster(&name).await?;
+    found.map(Json).ok_or_else(|| AdminError::not_found(format!("cluster {name}")))
+}
+
+async fn create(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
+    service.store.create_cluster(&name, &body.json()?).await?;
+    Ok(NoContent)
+}
+
+async fn update(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
+    service.store.update_cluster(&name, body.json()?).await?;
+    Ok(NoContent)
+}
+
+/// Property of the record.
+const PEERS: &str = "peerClusterNames";
+
+/// The clusters to which clients are sent whose namespace is served there and not here.
+async fn peers(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<Value>> {
+    let Json(mut cluster) = read(service, InPath(name)).await?;
+    Ok(Json(cluster.others.remove(PEERS).filter(Value::is_array).unwrap_or_else(|| json!([]))))
+}
+
+async fn set_peers(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
+    let mut names: Vec<String> = body.optional_json()?.unwrap_or_default();
+    names.retain(|name| !name.is_empty());
+    if names.contains(&name) {
+        return Err(AdminError::precondition(format!("cluster {name} is no peer of itself")));
+    }
+    service.store.check_clusters(&names).await?;
+    service.store.set_cluster_property(&name, PEERS, names.into()).await?;
+    Ok(NoContent)
+}
+
+async fn migration(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<Value>> {
+    service.store.check_clusters(&[name]).await?;
+    Ok(Json(json!({ "migrated": false, "migratedClusterUrl": null })))
+}
+
+async fn migrate(service: Service, InPath(name): InPath<String>, params: Params) -> AdminResult<NoContent> {
+    service.store.check_clusters(&[name]).await?;
+    match params.flag("migrated") {
+        true => Err(not_part("the migration between clusters")),
+        false => Ok(NoContent),
+    }
+}
+
+async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {
+    if name == service.config.cluster {
+        return Err(AdminError::precondition(format!("cluster {name} is the one this broker serves")));
+    }
+    if !service.store.isolation(&name).await?.is_empty() {
+        return Err(AdminError::precondition(format!(
+            "cluster {name} has isolation policies; delete them first"
+        )));
+    }
+    // Otherwise a new cluster of that name would have them.
+    for domain in service.store.failure_domains(&name).await?.into_keys() {
+        let key = format!("{}/{domain}", layout::failure_domains(&name));
+        service.store.delete_setting(&key, &format!("failure domain {domain}")).await?;
+    }
+    service.store.delete_cluster(&name).await?;
+    Ok(NoContent)
+}

@@ -1,0 +1,67 @@
+//! The console: pages for a browser, on the HTTP port.
+//!
+//! A page is made of what the admin REST answers to the visitor's own credentials. The console is given that router and nothing
+//! else of the broker, so it cannot show more than the visitor may see. It changes nothing itself: its script calls the REST.
+
+mod cluster;
+mod layout;
+mod message;
+mod messages;
+mod parts;
+mod timeline;
+mod topic;
+mod topics;
+mod visit;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderValue, header};
+use axum::middleware::{self, Next};
+use axum::response::{Redirect, Response};
+use axum::routing::get;
+use magnetar_common::net::Link;
+
+use layout::page;
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The console's paths, and those of the REST.
+pub fn beside(rest: Router) -> Router {
+    let file = |kind, text: &'static str| get(([(header::CONTENT_TYPE, kind)], text));
+    Router::new()
+        .route("/", get(Redirect::temporary("/console/")))
+        .route("/console", get(Redirect::temporary("/console/")))
+        .route("/console/", page("Overview", cluster::overview))
+        .route("/console/cluster", page("Cluster", cluster::members))
+        .route("/console/tenants", page("Tenants", cluster::tenants))
+        .route("/console/topics", page("Topics", topics::all))
+        .route("/console/dead-letters", page("Dead letters", topics::of_dead_letters))
+        .route("/console/topic", page("Topics", topic::show))
+        .route("/console/messages", page("Topics", messages::search))
+        .route("/console/live", page("Topics", messages::live))
+        .route("/console/letters", page("Dead letters", messages::letters))
+        .route("/console/message", page("Topics", message::show))
+        .route("/console/style.css", file("text/css; charset=utf-8", include_str!("assets/style.css")))
+        .route("/console/script.js", file("text/javascript; charset=utf-8", include_str!("assets/script.js")))
+        .route("/console/icon.svg", file("image/svg+xml", include_str!("assets/icon.svg")))
+        .route_layer(middleware::from_fn(protect))
+        .with_state(rest.clone())
+        .fallback_service(rest)
+}
+
+async fn protect(request: Request, next: Next) -> Response {
+    let link = request.extensions().get::<Link>().cloned().unwrap_or_default();
+    let mut response = next.run(request).await;
+    let always = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    // A stranger's time would end in the middle of one of its next requests.
+    let headers =
+        always.into_iter().chain((!link.admitted.is_given()).then_some((header::CONNECTION, "close")));
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}

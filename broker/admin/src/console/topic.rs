@@ -1,0 +1,119 @@
+//! One topic: its figures, and each subscription with its place and why it gets what it gets.
+
+use std::cmp::Reverse;
+
+use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_topic::{Timeline, Why, is_internal_cursor};
+use magnetar_common::text::{count, size};
+use magnetar_common::topic_name::{Domain, encode};
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::layout::Content;
+use super::parts::{rate, tiles, topic_head};
+use super::timeline;
+use super::visit::Visit;
+use crate::KafkaGroup;
+
+const SUBSCRIPTIONS_MAX: usize = 50;
+const CONSUMERS_SHOWN: usize = 3;
+/// Subscriptions times partitions. A page that asks about more is not refreshed by itself.
+const REFRESHED_MAX: usize = 200;
+
+pub(super) async fn show(visit: Visit) -> Content {
+    let topic = visit.topic()?;
+    let path = topic_path(&topic);
+    let stats: Value = visit.get(&format!("{path}/stats?perPartition=false")).await?;
+    let partitions = number(&stats["metadata"]["partitions"]) as u32;
+    let line: Option<Timeline> = match (partitions, topic.domain()) {
+        (0, Domain::Persistent) => Some(visit.get(&format!("{path}/timeline")).await?),
+        _ => None,
+    };
+    let mut subscriptions = Vec::from_iter(stats["subscriptions"].as_object().into_iter().flatten());
+    subscriptions.retain(|(name, _)| !is_internal_cursor(name));
+    subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
+    let figures = [
+        ("Messages in/s", per_second(&stats["msgRateIn"])),
+        ("Messages out/s", per_second(&stats["msgRateOut"])),
+        ("Stored", size(number(&stats["storageSize"]))),
+        ("Largest backlog", size(number(&stats["backlogSize"]))),
+    ];
+    let groups: Vec<KafkaGroup> = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
+    let is_refreshed = subscriptions.len().max(1) * partitions.max(1) as usize <= REFRESHED_MAX;
+    let publishing = why(&visit, &path).await;
+    Ok(html! {
+        (topic_head(&visit, &topic, "topic"))
+        div id=[is_refreshed.then_some("fresh")] {
+            (tiles(&figures))
+            @if !is_refreshed { p.muted { "This page asks about too much to refresh itself; reload it." } }
+            section.card {
+                h2 { "Publishing" }
+                (publishing)
+                @if let Some(line) = &line { (timeline::axis(line)) }
+                @if partitions > 0 {
+                    p {
+                        "The time line of partition"
+                        @for number in 0..partitions {
+                            " " a.chip href=(visit.link("topic", &[("topic", topic.with_partition(number).as_str())])) { (number) }
+                        }
+                    }
+                }
+            }
+            @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscription: messages are deleted unless a retention keeps them." } }
+            @for (name, stats) in subscriptions.iter().take(SUBSCRIPTIONS_MAX) {
+                @let why = why(&visit, &format!("{path}/subscription/{}", encode(name))).await;
+                section.card {
+                    h2 { (name) }
+                    (why)
+                    @if let Some(line) = &line { (timeline::lane(line, name)) }
+                    (facts(stats, &visit.link("messages", &[("topic", topic.as_str()), ("subscription", name)])))
+                }
+            }
+            @for group in groups.iter().take(SUBSCRIPTIONS_MAX) {
+                @let why = group.why();
+                section.card {
+                    h2 { (group.group) }
+                    p.state.good[why.flowing] { (why.because) }
+                    p.facts { span { "lag " (count(group.lag)) } span { (group.state) } span { "of " (group.namespace) } }
+                }
+            }
+            @if subscriptions.len() > SUBSCRIPTIONS_MAX {
+                p.muted { (subscriptions.len() - SUBSCRIPTIONS_MAX) " more subscriptions have smaller backlogs." }
+            }
+        }
+    })
+}
+
+async fn why(visit: &Visit, path: &str) -> Markup {
+    match visit.get::<Why>(&format!("{path}/why")).await {
+        Ok(why) => html! { p.state.good[why.flowing] { (why.because) } },
+        Err(refusal) => html! { p.muted { (refusal.reason) } },
+    }
+}
+
+fn facts(stats: &Value, backlog_link: &str) -> Markup {
+    let consumers = stats["consumers"].as_array().map_or(&[][..], Vec::as_slice);
+    html! {
+        p.facts {
+            a href=(backlog_link) { "backlog " (count(number(&stats["msgBacklog"]))) }
+            span { (per_second(&stats["msgRateOut"])) " out/s" }
+            @if !consumers.is_empty() { span { (text(&stats["type"])) } }
+            @for consumer in consumers.iter().take(CONSUMERS_SHOWN) {
+                span { (text(&consumer["consumerName"])) " at " (text(&consumer["address"])) }
+            }
+            @if consumers.len() > CONSUMERS_SHOWN { span { (consumers.len() - CONSUMERS_SHOWN) " more consumers" } }
+        }
+    }
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+fn per_second(value: &Value) -> String {
+    rate(value.as_f64().unwrap_or(0.0))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

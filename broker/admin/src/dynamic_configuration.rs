@@ -1,0 +1,35 @@
+//! `/brokers/configuration`: settings of all brokers that operators change while they run.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::namespace::BrokerSettings;
+
+use super::error::AdminResult;
+use super::extract::InPath;
+use super::routes::Need::Superuser;
+use super::routes::{delete, get, post};
+use super::{Routes, Service};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/brokers/configuration", get(Superuser, || async { Json(BrokerSettings::names()) }))
+        .route("/brokers/configuration/values", get(Superuser, values))
+        .route("/brokers/configuration/{name}", delete(Superuser, remove))
+        .route("/brokers/configuration/{name}/{value}", post(Superuser, write))
+}
+
+async fn values(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {
+    Ok(Json(service.store.set_broker_settings().await?))
+}
+
+async fn write(service: Service, InPath((name, value)): InPath<(String, String)>) -> AdminResult<NoContent> {
+    service.store.set_broker_setting(&name, Some(&value)).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {
+    service.store.set_broker_setting(&name, None).await?;
+    Ok(NoContent)
+}

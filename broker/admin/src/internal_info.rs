@@ -1,0 +1,95 @@
+//! What is stored of a topic, as Pulsar's tools print it.
+
+use axum::Json;
+use axum::http::Method;
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::timestamp::iso8601;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto::bookkeeper::paths::ledger_path;
+use magnetar_proto::ids::{EntryId, LedgerId};
+use serde_json::{Map, Value, json};
+
+use super::error::AdminResult;
+use super::extract::Topic;
+use super::{Service, targets};
+
+/// The topic's ledgers and cursors; of a partitioned topic, those of each partition that was used.
+pub(super) async fn read(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let Some(record) = service.store.partitions(&topic).await? else {
+        return Ok(Json(of_topic(&service, &topic).await?));
+    };
+    let mut partitions = Map::new();
+    for partition in (0..record.partitions).map(|partition| topic.with_partition(partition)) {
+        if !targets::is_used(&service, &partition).await? {
+            continue;
+        }
+        let info = match service.remote_owner(&partition).await? {
+            Some(owner) => {
+                targets::ask_owner(&service, &owner, Method::GET, &partition, "internal-info").await?
+            }
+            None => of_topic(&service, &partition).await?,
+        };
+        partitions.insert(partition.to_string(), info);
+    }
+    Ok(Json(json!({ "version": 0, "partitions": partitions })))
+}
+
+async fn of_topic(service: &BrokerService, topic: &TopicName) -> AdminResult<Value> {
+    let stats = targets::load(service, topic).await?.internal_stats().await?;
+    let (mut ledgers, mut created, mut changed) = (Vec::new(), None, None);
+    for ledger in &stats.ledgers {
+        let at = match LedgerId::from_wire(ledger.ledger_id) {
+            Some(id) => created_at(service, id).await?,
+            None => None,
+        };
+        (created, changed) = (created.or(at), at.or(changed));
+        ledgers.push(json!({
+            "ledgerId": ledger.ledger_id,
+            "entries": ledger.entries,
+            "size": ledger.size,
+            "timestamp": at,
+            "isOffloaded": false,
+        }));
+    }
+    let cursors = stats.cursors.iter().map(|(name, cursor)| {
+        let (ledger, entry) = cursor.mark_delete_position.split_once(':').unwrap_or_default();
+        let number = |text: &str| text.parse::<i64>().unwrap_or(-1);
+        let mark = json!({ "ledgerId": number(ledger), "entryId": number(entry) });
+        (name.clone(), json!({ "cursorsLedgerId": cursor.cursor_ledger, "markDelete": mark }))
+    });
+    let date = |at: Option<u64>| at.map(iso8601);
+    Ok(json!({
+        "version": 0,
+        "creationDate": date(created),
+        "modificationDate": date(changed),
+        "ledgers": ledgers,
+        "cursors": cursors.collect::<Map<_, _>>(),
+    }))
+}
+
+/// In ms since 1970; `None` for a ledger that has gone meanwhile.
+async fn created_at(service: &BrokerService, id: LedgerId) -> AdminResult<Option<u64>> {
+    let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
+    let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());
+    Ok(record.and_then(|record| u64::try_from(record.ctime_ms?).ok()))
+}
+
+/// As BookKeeper's tools print it.
+pub(super) fn shown(record: &LedgerMetadata) -> String {
+    let bookies = |(first, bookies): (&EntryId, &Vec<BookieId>)| {
+        let names: Vec<String> = bookies.iter().map(ToString::to_string).collect();
+        format!("{first}=[{}]", names.join(", "))
+    };
+    let ensembles: Vec<String> = record.segments.iter().map(bookies).collect();
+    format!(
+        "LedgerMetadata{{ensembleSize={}, writeQuorumSize={}, ackQuorumSize={}, state={:?}, ensembles={{{}}}}}",
+        record.ensemble_size,
+        record.write_quorum,
+        record.ack_quorum,
+        record.state,
+        ensembles.join(", ")
+    )
+}

@@ -1,0 +1,99 @@
+//! `/clusters/{cluster}/namespaceIsolationPolicies`: which brokers may serve which namespaces.
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::balance::{InvalidPattern, Isolation, IsolationPolicies, IsolationPolicy};
+use serde::Serialize;
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, InPath};
+use super::routes::Need::Superuser;
+use super::routes::get;
+use super::{Routes, Service, brokers};
+
+pub(super) fn routes() -> Routes {
+    let path = "/clusters/{cluster}/namespaceIsolationPolicies";
+    Routes::new()
+        .route(path, get(Superuser, list))
+        .route(&format!("{path}/brokers"), get(Superuser, of_brokers))
+        .route(&format!("{path}/brokers/{{broker}}"), get(Superuser, of_broker))
+        .route(
+            &format!("{path}/{{policy}}"),
+            get(Superuser, read).post(Superuser, write).delete(Superuser, remove),
+        )
+}
+
+/// The namespaces that policies give to a broker.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OfBroker {
+    broker_name: String,
+    policy_name: Option<String>,
+    primary: bool,
+    namespace_regex: Vec<String>,
+}
+
+fn given_to(broker: String, policies: &IsolationPolicies) -> AdminResult<OfBroker> {
+    let mut given =
+        OfBroker { broker_name: broker, policy_name: None, primary: false, namespace_regex: Vec::new() };
+    for (name, policy) in policies {
+        let named = |patterns: &[String]| Isolation::names(patterns, &given.broker_name);
+        let invalid = |error: InvalidPattern| AdminError::precondition(error.to_string());
+        let primary = named(&policy.primary).map_err(invalid)?;
+        if primary || named(&policy.secondary).map_err(invalid)? {
+            given.namespace_regex.extend(policy.namespaces.iter().cloned());
+            (given.policy_name, given.primary) = (Some(name.clone()), primary);
+        }
+    }
+    Ok(given)
+}
+
+async fn of_brokers(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<Vec<OfBroker>>> {
+    let policies = service.store.isolation(&cluster).await?;
+    let all = brokers::ids(&service).into_iter().map(|broker| given_to(broker, &policies));
+    Ok(Json(all.collect::<AdminResult<_>>()?))
+}
+
+async fn of_broker(
+    service: Service,
+    InPath((cluster, broker)): InPath<(String, String)>,
+) -> AdminResult<Json<OfBroker>> {
+    Ok(Json(given_to(broker, &service.store.isolation(&cluster).await?)?))
+}
+
+async fn list(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<IsolationPolicies>> {
+    Ok(Json(service.store.isolation(&cluster).await?))
+}
+
+async fn read(
+    service: Service,
+    InPath((cluster, policy)): InPath<(String, String)>,
+) -> AdminResult<Json<IsolationPolicy>> {
+    let found = service.store.isolation(&cluster).await?.remove(&policy);
+    found.map(Json).ok_or_else(|| AdminError::not_found(format!("isolation policy {policy}")))
+}
+
+/// Bundles that are served by other brokers move when they are unloaded.
+async fn write(
+    service: Service,
+    InPath((cluster, policy)): InPath<(String, String)>,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let wanted: IsolationPolicy = body.json()?;
+    if wanted.namespaces.is_empty() || wanted.primary.is_empty() {
+        return Err(AdminError::precondition("an isolation policy needs namespaces and primary brokers"));
+    }
+    let alone = IsolationPolicies::from([(policy.clone(), wanted.clone())]);
+    Isolation::compile(&alone).map_err(|error| AdminError::precondition(error.to_string()))?;
+    let change = |policies: &mut IsolationPolicies| drop(policies.insert(policy.clone(), wanted.clone()));
+    service.store.change_isolation(&cluster, change).await?;
+    Ok(NoContent)
+}
+
+async fn remove(
+    service: Service,
+    InPath((cluster, policy)): InPath<(String, String)>,
+) -> AdminResult<NoContent> {
+    service.store.change_isolation(&cluster, |policies| drop(policies.remove(&policy))).await?;
+    Ok(NoContent)
+}

@@ -1,0 +1,176 @@
+//! Message ids as admin bodies and answers carry them.
+
+use std::collections::BTreeMap;
+
+use magnetar_broker_topic::StartPosition;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult};
+
+/// A place in a topic. Ledger −1 is the earliest, the largest ledger of all the latest, as in the protocol; some tools
+/// write the two as words.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+pub(super) enum MessageId {
+    Word(String),
+    #[serde(rename_all = "camelCase")]
+    Id {
+        ledger_id: i64,
+        entry_id: i64,
+        /// Start after it. Pulsar's own tools say `excluded`.
+        #[serde(default, alias = "excluded")]
+        is_excluded: bool,
+        /// A message of a batch; −1 for none.
+        #[serde(default)]
+        batch_index: Option<i32>,
+        #[serde(default)]
+        properties: Option<BTreeMap<String, String>>,
+    },
+}
+
+impl MessageId {
+    /// Where a cursor set to it begins.
+    pub(super) fn start(&self) -> AdminResult<StartPosition> {
+        match self {
+            MessageId::Word(word) if word == "earliest" => Ok(StartPosition::Earliest),
+            MessageId::Word(word) if word == "latest" => Ok(StartPosition::Latest),
+            MessageId::Word(word) => Err(AdminError::bad_request(format!(
+                "{word:?} is no message id; use earliest, latest or {{\"ledgerId\", \"entryId\"}}"
+            ))),
+            MessageId::Id { ledger_id, entry_id, is_excluded, .. } => {
+                Ok(after(StartPosition::of_id(*ledger_id, *entry_id, Vec::new()), *is_excluded))
+            }
+        }
+    }
+
+    /// The entry, and the first message that is wanted of its batch; `None` where no message of a batch is meant.
+    pub(super) fn in_batch(&self) -> Option<(Position, u32)> {
+        let MessageId::Id { ledger_id, entry_id, batch_index, is_excluded, .. } = self else { return None };
+        let index = batch_index.and_then(|index| u32::try_from(index).ok())?;
+        let position = Position::new(LedgerId::from_wire(*ledger_id)?, EntryId::from_wire(*entry_id)?);
+        Some((position, index + u32::from(*is_excluded)))
+    }
+
+    /// Its entry, and whether that is included; `None` before the first one.
+    pub(super) fn entry(&self) -> AdminResult<Option<(Position, bool)>> {
+        let MessageId::Id { ledger_id, entry_id, is_excluded, .. } = self else {
+            return Err(AdminError::bad_request(r#"name a message: {"ledgerId", "entryId"}"#));
+        };
+        let position = LedgerId::from_wire(*ledger_id).zip(EntryId::from_wire(*entry_id));
+        Ok(position.map(|(ledger, entry)| (Position::new(ledger, entry), !is_excluded)))
+    }
+
+    /// Properties for a subscription that is created with it.
+    pub(super) fn into_properties(self) -> BTreeMap<String, String> {
+        match self {
+            MessageId::Id { properties: Some(properties), .. } => properties,
+            _ => BTreeMap::new(),
+        }
+    }
+}
+
+/// Messages to be skipped one by one: the form of PIP-423 with `"type": "messageId"`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct MessageIds {
+    message_ids: Vec<Skipped>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Skipped {
+    ledger_id: u64,
+    entry_id: u64,
+    #[serde(default)]
+    batch_index: Option<i32>,
+}
+
+impl MessageIds {
+    /// 412 for a single message of a batch.
+    pub(super) fn positions(&self) -> AdminResult<Vec<Position>> {
+        let position = |id: &Skipped| match id.batch_index {
+            None | Some(..0) => Ok(Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id))),
+            Some(_) => Err(AdminError::precondition(format!(
+                "{}:{} is skipped with all messages of its batch only: leave out batchIndex",
+                id.ledger_id, id.entry_id
+            ))),
+        };
+        self.message_ids.iter().map(position).collect()
+    }
+}
+
+fn after(start: StartPosition, excluded: bool) -> StartPosition {
+    match start {
+        StartPosition::At { position, .. } if excluded => {
+            let entry_id = EntryId(position.entry_id.0.saturating_add(1));
+            StartPosition::At { position: Position { entry_id, ..position }, ack_set: Vec::new() }
+        }
+        start => start,
+    }
+}
+
+/// At message `first` of a batch of `size`; behind the batch if it has none.
+pub(super) fn start_in_batch(position: Position, first: u32, size: u32) -> StartPosition {
+    let wanted = |word: u32| {
+        let bits = (0..64).filter(|bit| (first..size).contains(&(word * 64 + bit)));
+        bits.fold(0, |set, bit| set | 1_u64 << bit)
+    };
+    let ack_set = if first == 0 { Vec::new() } else { (0..size.div_ceil(64)).map(wanted).collect() };
+    after(StartPosition::At { position, ack_set }, first >= size)
+}
+
+/// As an answer; (−1, −1) for none.
+pub(super) fn to_json(topic: &TopicName, position: Option<Position>) -> Value {
+    let (ledger_id, entry_id) = match position {
+        Some(position) => (json!(position.ledger_id.0), json!(position.entry_id.0)),
+        None => (json!(-1), json!(-1)),
+    };
+    let partition = topic.partition().map_or(-1, i64::from);
+    json!({ "ledgerId": ledger_id, "entryId": entry_id, "partitionIndex": partition })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn start(body: &str) -> StartPosition {
+        serde_json::from_str::<MessageId>(body).expect("a message id").start().expect("a start")
+    }
+
+    #[test]
+    fn both_ends_of_a_topic_are_understood_as_words_and_as_ids() {
+        assert_eq!(start("\"earliest\""), StartPosition::Earliest);
+        assert_eq!(start("\"latest\""), StartPosition::Latest);
+        assert_eq!(start(r#"{"ledgerId":-1,"entryId":-1,"partitionIndex":-1}"#), StartPosition::Earliest);
+        let latest = r#"{"ledgerId":9223372036854775807,"entryId":9223372036854775807,"partitionIndex":-1}"#;
+        assert_eq!(start(latest), StartPosition::Latest);
+    }
+
+    #[test]
+    fn a_message_within_a_batch_is_where_its_entry_starts() {
+        let of = |body: &str| serde_json::from_str::<MessageId>(body).expect("a message id").in_batch();
+        let position = Position::new(LedgerId(3), EntryId(4));
+        let id = |more: &str| of(&format!(r#"{{"ledgerId":3,"entryId":4{more}}}"#));
+        assert_eq!((id(""), id(r#","batchIndex":-1"#)), (None, None));
+        assert_eq!(id(r#","batchIndex":2,"excluded":true"#), Some((position, 3)));
+        let at = |ack_set| StartPosition::At { position, ack_set };
+        assert_eq!(start_in_batch(position, 0, 70), at(vec![]));
+        assert_eq!(start_in_batch(position, 62, 70), at(vec![3 << 62, (1 << 6) - 1]));
+        assert_eq!(start_in_batch(position, 3, 3), after(at(vec![]), true));
+    }
+
+    #[test]
+    fn an_excluded_id_starts_at_the_entry_after_it() {
+        for name in ["isExcluded", "excluded"] {
+            let StartPosition::At { position, .. } =
+                start(&format!(r#"{{"ledgerId":3,"entryId":4,"{name}":true}}"#))
+            else {
+                panic!("not a position");
+            };
+            assert_eq!((position.ledger_id.0, position.entry_id.0), (3, 5));
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Publishes a changed copy of a stored message. The original stays.
+
+use axum::Json;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::topic_name::TopicName;
+use serde_json::{Value, json};
+
+use super::Browser;
+use crate::browse::{Change, Id, Opened};
+use crate::error::{AdminError, AdminResult};
+use crate::extract::{Body, Topic};
+use crate::targets;
+use crate::targets::Call;
+
+/// The copy goes into the partition of its original: how keys are spread is up to each client.
+pub(super) async fn copy(browser: Browser, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
+    browser.may_read(&topic, None).await?;
+    let (service, change) = (&browser.service, body.json::<Change>()?);
+    let topic = &partition_of(service, &topic, change.id).await?;
+    let call = Call { caller: &browser.caller, topic, rest: "messages/copy", body: Some(json!(change)) };
+    let here = async {
+        if service.policies.of(topic).await?.encryption_required {
+            return Err(AdminError::precondition("the topic takes encrypted messages only; use a client"));
+        }
+        let history = targets::load(service, topic).await?.history(None).await?;
+        let original = history.entry(change.id.position).await?.ok_or_else(|| missing(topic, change.id))?;
+        let stored =
+            service.store_here(topic, browser.changed(topic, original.bytes, change).await?, None).await;
+        let position = stored.map_err(|reason| AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason))?;
+        Ok(
+            json!({ "id": Id { partition: topic.partition(), ..position.parse().map_err(AdminError::internal)? } }),
+        )
+    };
+    call.or(service, here).await.map(Json)
+}
+
+/// The topic itself, or the partition of it that the id names.
+pub(crate) async fn partition_of(
+    service: &BrokerService,
+    topic: &TopicName,
+    id: Id,
+) -> AdminResult<TopicName> {
+    match (service.store.partitions(topic).await?, id.partition) {
+        (None, _) => Ok(topic.clone()),
+        (Some(_), Some(partition)) => Ok(topic.with_partition(partition)),
+        (Some(_), None) => Err(AdminError::precondition(format!(
+            "{topic} is partitioned, and {id} names no partition; write LEDGER:ENTRY:PARTITION"
+        ))),
+    }
+}
+
+pub(crate) fn missing(topic: &TopicName, id: Id) -> AdminError {
+    AdminError::not_found(format!("message {id} of {topic}"))
+        .with_hint("`client browse` shows what is stored")
+}
+
+impl Browser {
+    /// An entry with the one message of `stored` that the change names.
+    pub(crate) async fn changed(
+        &self,
+        topic: &TopicName,
+        stored: Bytes,
+        change: Change,
+    ) -> AdminResult<Bytes> {
+        let id = change.id;
+        let open = move || {
+            let entry = Opened::new(&stored);
+            let part = entry.parts().nth(id.index.unwrap_or(0) as usize)?;
+            Some((entry, part))
+        };
+        let (entry, part) = self.compute(open).await?.ok_or_else(|| missing(topic, id))?;
+        if id.index.is_none() && entry.count() > 1 {
+            let first = Id { index: Some(0), ..id };
+            return Err(AdminError::precondition(format!(
+                "{id} is a batch of {}; name one message, as in {first}",
+                entry.count()
+            )));
+        }
+        let (codec, now_ms) =
+            (self.codec(topic, entry.schema_of(&part).as_ref()).await?, self.service.clock.unix_ms());
+        let copy = self
+            .compute(move || entry.copy(part, change, &codec, now_ms))
+            .await?
+            .map_err(AdminError::precondition)?;
+        match copy.len() <= self.service.config.max_message_bytes {
+            true => Ok(copy),
+            false => Err(AdminError::precondition(format!(
+                "uncompressed, {id} is too large for a message; use a client"
+            ))),
+        }
+    }
+}

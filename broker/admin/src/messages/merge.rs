@@ -1,0 +1,179 @@
+//! Merges the pages of partitions by publish time. Within a partition the stored order holds. No IO.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use magnetar_broker_topic::timestamp::iso8601;
+
+use crate::browse::{Id, Message, Page, Progress};
+
+/// Of the messages that wait for those of other partitions. What is beyond is read again.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Default)]
+pub(super) struct Merge {
+    sources: Vec<Source>,
+    /// The sources that have more, by the time before which they have nothing; first those not read yet.
+    turns: BTreeSet<(Option<String>, usize)>,
+    searched: u64,
+}
+
+#[derive(Default)]
+struct Source {
+    waiting: VecDeque<Message>,
+    /// `None` before its first page.
+    next: Option<Id>,
+    /// As its first page told: a search must end although producers go on.
+    end: Option<Id>,
+    reached: String,
+    entries_left: u64,
+}
+
+pub(super) enum Step {
+    Give(Message),
+    /// To be answered with [`Merge::on_page`].
+    Read {
+        source: usize,
+        from: Option<Id>,
+    },
+    End,
+}
+
+impl Merge {
+    /// Begins, or goes on behind the ends that were reached. There may be more sources than before.
+    pub(super) fn begin(&mut self, sources: usize) {
+        self.sources.resize_with(sources, Source::default);
+        self.sources.iter_mut().for_each(|source| source.end = None);
+        self.turns = (0..sources).map(|source| (None, source)).collect();
+    }
+
+    /// Every source has been read once, so that the search can be taken up again.
+    pub(super) fn has_begun(&self) -> bool {
+        self.turns.first().is_none_or(|(time, _)| time.is_some())
+    }
+
+    /// Bytes that may wait of one source.
+    pub(super) fn share(&self) -> usize {
+        WAITING_BYTES_MAX / self.sources.len()
+    }
+
+    pub(super) fn step(&mut self) -> Step {
+        let Some((_, source)) = self.turns.pop_first() else { return Step::End };
+        let Some(message) = self.sources[source].waiting.pop_front() else {
+            return Step::Read { source, from: self.sources[source].next };
+        };
+        self.queue(source);
+        Step::Give(message)
+    }
+
+    pub(super) fn on_page(&mut self, at: usize, mut page: Page) {
+        let share = self.share();
+        let mut reached = iso8601(page.reached_ms);
+        // A message beyond the share is kept only if it is the next to be given.
+        let is_next = page.messages.first().is_some_and(|first| {
+            self.turns.first().is_none_or(|(time, _)| Some(&first.time) <= time.as_ref())
+        });
+        let mut bytes = 0;
+        let kept = page
+            .messages
+            .iter()
+            .take_while(|message| {
+                bytes += message.cost();
+                bytes <= share
+            })
+            .count()
+            .max(is_next.into());
+        self.searched += page.searched.saturating_sub((page.messages.len() - kept) as u64);
+        if let Some(dropped) = page.messages.drain(kept..).next() {
+            (page.next, reached, page.entries_left) = (dropped.id, dropped.time, page.entries_left + 1);
+        }
+        page.messages.shrink_to_fit();
+        let end = self.sources[at].end.unwrap_or(page.end);
+        let entries_left = if page.next < end { page.entries_left } else { 0 };
+        self.sources[at] = Source {
+            waiting: page.messages.into(),
+            next: Some(page.next),
+            end: Some(end),
+            reached,
+            entries_left,
+        };
+        self.queue(at);
+    }
+
+    fn queue(&mut self, at: usize) {
+        let Source { waiting, reached, entries_left, .. } = &self.sources[at];
+        let time = waiting.front().map(|first| &first.time).or((*entries_left > 0).then_some(reached));
+        self.turns.extend(time.map(|time| (Some(time.clone()), at)));
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        let entries_left =
+            self.sources.iter().map(|source| source.entries_left + source.waiting.len() as u64).sum();
+        Progress { searched: self.searched, entries_left, next: Vec::new() }
+    }
+
+    /// Of each source the first message that was not given.
+    pub(super) fn places(&self) -> Vec<Id> {
+        self.sources
+            .iter()
+            .filter_map(|source| source.waiting.front().map(|first| first.id).or(source.next))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use magnetar_broker_message::schemas::Format;
+    use proptest::collection::vec;
+
+    use super::*;
+
+    fn id(source: usize, entry: usize) -> Id {
+        format!("1:{entry}:{source}").parse().unwrap()
+    }
+
+    /// Three messages from the given one on; every fifth is larger than a share.
+    fn page(source: usize, times: &[u64], from: usize) -> Page {
+        let to = times.len().min(from + 3);
+        let message = |entry: usize| Message {
+            id: id(source, entry),
+            time: iso8601(times[entry]),
+            key: None,
+            properties: Default::default(),
+            producer: String::new(),
+            size: 0,
+            format: Format::Text,
+            payload: "x".repeat(if times[entry].is_multiple_of(5) { WAITING_BYTES_MAX / 2 } else { 1 }),
+            note: None,
+        };
+        Page {
+            messages: (from..to).map(message).collect(),
+            next: id(source, to),
+            reached_ms: times[..to].last().copied().unwrap_or(0),
+            searched: (to - from) as u64,
+            entries_left: (times.len() - to) as u64,
+            end: id(source, times.len()),
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn every_message_comes_once_and_in_the_order_of_time(mut times in vec(vec(0..20_u64, 0..8), 1..5)) {
+            times.iter_mut().for_each(|times| times.sort_unstable());
+            let (mut merge, mut given) = (Merge::default(), Vec::new());
+            merge.begin(times.len());
+            for _ in 0..200 {
+                match merge.step() {
+                    Step::Give(message) => given.push(message.time),
+                    Step::Read { source, from } => {
+                        let from = from.map_or(0, |from| from.position.entry_id.0 as usize);
+                        merge.on_page(source, page(source, &times[source], from));
+                    }
+                    Step::End => break,
+                }
+            }
+            let mut all: Vec<_> = times.concat().into_iter().map(iso8601).collect();
+            all.sort();
+            assert_eq!((merge.progress().searched, given), (all.len() as u64, all));
+        }
+    }
+}

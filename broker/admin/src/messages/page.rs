@@ -1,0 +1,125 @@
+//! One page of messages, at the owner of their topic.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use bytes::Bytes;
+use futures::future::{OptionFuture, join};
+use magnetar_broker_topic::History;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::Position;
+
+use super::{Browser, Wanted};
+use crate::browse::{Id, Page, Query, Search};
+use crate::error::{AdminError, AdminResult};
+use crate::extract::Topic;
+use crate::targets;
+use crate::targets::Call;
+
+/// A page ends after about this time, however slow the bookies are.
+const PAGE_TIME: Duration = Duration::from_millis(250);
+/// Many pages are full after a few messages.
+const FIRST_READ_BYTES: usize = 64 << 10;
+/// Of the entries that are read to find the last messages.
+const LAST_BYTES_MAX: usize = 256 << 20;
+
+pub(super) async fn page(
+    browser: Browser,
+    Topic(topic): Topic,
+    Wanted(query): Wanted,
+) -> AdminResult<Json<Page>> {
+    browser.page_here(&topic, &query).await.map(Json)
+}
+
+impl Browser {
+    /// Of a topic or a partition, wherever it is served.
+    pub(super) async fn page(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {
+        let call = Call { caller: &self.caller, topic, rest: &format!("messages/page?{query}"), body: None };
+        call.or(&self.service, self.page_here(topic, query)).await
+    }
+
+    async fn page_here(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {
+        self.may_read(topic, query.subscription.clone()).await?;
+        let history = Arc::new(
+            targets::load(&self.service, topic).await?.history(query.subscription.as_deref()).await?,
+        );
+        let clock = &self.service.clock;
+        let end = Id { position: history.end(), partition: topic.partition(), index: None };
+        let first = beginning(&history, query, end, clock.unix_ms()).await?;
+        let (mut search, deadline) = (Search::new(query.clone(), first, end), clock.now() + PAGE_TIME);
+        let mut entries = history.read(first.position, search.room().min(FIRST_READ_BYTES)).await?;
+        while let Some(&(last, _)) = entries.last() {
+            let next = history.ledgers().next_valid(last);
+            // Only once the first entries have not filled the page are the next ones read meanwhile.
+            let ahead =
+                OptionFuture::from((search.page.next != first).then(|| history.read(next, usize::MAX)));
+            let (searched, ahead) = join(self.search(search, topic, &history, entries.into()), ahead).await;
+            search = searched?;
+            if search.is_full() || clock.now() >= deadline {
+                return Ok(Page {
+                    entries_left: history.left_from(search.page.next.position),
+                    ..search.page
+                });
+            }
+            entries = match ahead {
+                Some(read) => read?,
+                None => history.read(next, usize::MAX).await?,
+            };
+        }
+        Ok(search.page)
+    }
+
+    async fn search(
+        &self,
+        mut search: Search,
+        topic: &TopicName,
+        history: &Arc<History>,
+        entries: Arc<[(Position, Bytes)]>,
+    ) -> AdminResult<Search> {
+        loop {
+            let (history, entries) = (Arc::clone(history), Arc::clone(&entries));
+            let look = move || {
+                (
+                    entries
+                        .iter()
+                        .try_for_each(|(at, stored)| search.look(*at, stored, history.acknowledged(*at))),
+                    search,
+                )
+            };
+            let looked;
+            (looked, search) = self.compute(look).await?;
+            let Err(schema) = looked else { return Ok(search) };
+            let codec = self.codec(topic, Some(&schema)).await?;
+            search.learn(schema, codec);
+        }
+    }
+}
+
+async fn beginning(history: &History, query: &Query, end: Id, now_ms: u64) -> AdminResult<Id> {
+    let mut first = Id { position: history.first(), ..end };
+    if let Some(from) = query.from.first() {
+        first = first.max(Id { partition: end.partition, ..*from });
+    }
+    if let Some(since_ms) = query.since_ms(now_ms).map_err(AdminError::bad_request)? {
+        first = first.max(Id { position: history.since(since_ms).await?, ..end });
+    }
+    let Some(mut wanted) = query.last else { return Ok(first) };
+    let (mut at, mut bytes) = (end, 0);
+    while wanted > 0
+        && at > first
+        && let Some(position) = history.ledgers().previous(at.position)
+        && let Some(entry) = history.entry(position).await?
+    {
+        bytes += entry.bytes.len();
+        if bytes > LAST_BYTES_MAX {
+            return Err(AdminError::bad_request(
+                "the last messages are too large; ask for fewer, or use since",
+            ));
+        }
+        let messages = u64::from(entry.summary.num_messages.max(1));
+        at = Id { position, index: Some(messages.saturating_sub(wanted) as u32), ..end };
+        wanted = wanted.saturating_sub(messages);
+    }
+    Ok(first.max(at))
+}

@@ -1,0 +1,115 @@
+//! `/metrics`, in Prometheus's format, under Pulsar's names where the meaning is the same.
+//!
+//! Called by the HTTP router. Everything is gathered from the topics when it is asked for, so that counting costs the
+//! hot path nothing; it must never load a topic or wait for a slow one. Of topics that are not in memory it tells the last
+//! figures: a backlog matters most when no consumer is there.
+
+mod families;
+mod kafka;
+mod lines;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_topic::{Handle, TopicStats};
+use magnetar_common::topic_name::TopicName;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
+
+use families::Families;
+pub(crate) use lines::parse_line;
+
+use crate::survey::{Sort, Usage, largest};
+
+/// Topics asked at the same time.
+const CONCURRENT: usize = 64;
+/// A topic that does not answer by then is left out of this scrape.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Topics in the summary for each of backlog, size, rate and age.
+const SUMMARIZED: usize = 50;
+const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Response {
+    answer(exposition(&service).await)
+}
+
+/// `/metrics/summary`: the totals and the largest topics. Its size does not grow with the number of topics.
+pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) -> Response {
+    let Some(census) = service.census().await else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
+    let own = Arc::clone(&service);
+    answer(
+        service
+            .searches
+            .counting
+            .compute(move || summary(&own, &census))
+            .await
+            .unwrap_or(Err(std::fmt::Error)),
+    )
+}
+
+fn summary(service: &BrokerService, census: &Census) -> Result<String, std::fmt::Error> {
+    let (mut registry, now_ms) = (Registry::default(), service.clock.unix_ms());
+    let families = Families::register(&mut registry);
+    families.broker(service, census.loaded, &total(census, now_ms));
+    for at in Sort::ALL.into_iter().flat_map(|(_, sort)| largest(census, sort, SUMMARIZED, now_ms)) {
+        let (topic, gauges) = &census.topics[at];
+        families.summarized(&service.config.cluster, topic, &Usage::of(gauges, now_ms));
+    }
+    let mut text = String::new();
+    encode(&mut text, &registry).map(|()| text)
+}
+
+fn total(census: &Census, now_ms: u64) -> Usage {
+    let mut total = Usage::default();
+    census.topics.iter().for_each(|(_, gauges)| total.add(&Usage::of(gauges, now_ms)));
+    total
+}
+
+fn answer(text: Result<String, std::fmt::Error>) -> Response {
+    match text {
+        Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+/// The stats of these topics, without those that do not answer in time.
+pub(crate) async fn stats_of(handles: Vec<Handle>) -> Vec<(TopicName, TopicStats)> {
+    let answers = stream::iter(handles).map(|handle| async move {
+        let stats = tokio::time::timeout(ANSWER_LIMIT, handle.stats()).await.ok()?.ok()?;
+        Some((handle.name().parse::<TopicName>().ok()?, stats))
+    });
+    answers.buffer_unordered(CONCURRENT).filter_map(|answer| async move { answer }).collect().await
+}
+
+/// Every metric, as Prometheus reads it.
+pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, std::fmt::Error> {
+    let topics = stats_of(service.topics.loaded()).await;
+    let mut registry = Registry::default();
+    let families = Families::register(&mut registry);
+    let (census, now_ms) = (service.census().await.ok_or(std::fmt::Error)?, service.clock.unix_ms());
+    families.broker(service, topics.len(), &total(&census, now_ms));
+    for (topic, gauges) in census.topics.iter().filter(|(_, gauges)| gauges.backlog > 0) {
+        families.age(&service.config.cluster, topic, &Usage::of(gauges, now_ms));
+    }
+    for (topic, stats) in &topics {
+        families.topic(&service.config.cluster, topic, stats);
+    }
+    if service.config.kafka.is_some() {
+        kafka::register(&mut registry, service, &topics).await;
+    }
+    let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
+    for (topic, figures) in service.unloaded.figures() {
+        if !loaded.contains(&topic) && service.ownership.is_owned(&topic) {
+            families.unloaded(&service.config.cluster, &topic, &figures);
+        }
+    }
+    let mut text = String::new();
+    encode(&mut text, &registry)?;
+    Ok(text)
+}

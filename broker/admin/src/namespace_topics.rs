@@ -1,0 +1,175 @@
+//! All topics of a namespace: listed, their backlogs cleared, subscriptions deleted.
+
+use std::sync::Arc;
+
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, NoContent, Response};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_core::controller;
+use magnetar_broker_core::controller::Request;
+use magnetar_broker_core::namespace::{Owner, topic_list};
+use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
+use magnetar_broker_topic::Handle;
+use magnetar_common::bundles::BundleRange;
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Namespace, Params, Subscription};
+use super::routes::Need::{Consume, ConsumeAll, Lookup};
+use super::routes::{get, post};
+use super::subscription_changes::{self, Which};
+use super::targets::TOPICS_AT_A_TIME;
+use super::{Routes, Service, targets};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/namespaces/{tenant}/{namespace}/topics", get(Lookup, list))
+        .route("/namespaces/{tenant}/{namespace}/clearBacklog", post(ConsumeAll, clear_backlogs))
+        .route("/namespaces/{tenant}/{namespace}/clearBacklog/{subscription}", post(Consume, clear_backlog))
+        .route("/namespaces/{tenant}/{namespace}/unsubscribe/{subscription}", post(Consume, unsubscribe))
+}
+
+async fn list(service: Service, Namespace(name): Namespace, params: Params) -> AdminResult<Response> {
+    let domains: &[Domain] = match params.get("mode") {
+        Some("NON_PERSISTENT") => &[Domain::NonPersistent],
+        Some("ALL") => &[Domain::Persistent, Domain::NonPersistent],
+        _ => &[Domain::Persistent],
+    };
+    listed(&service, &name, domains, &params, None).await
+}
+
+/// The names of the namespace's topics of these domains, or of those in one bundle.
+pub(super) async fn listed(
+    service: &BrokerService,
+    name: &NamespaceName,
+    domains: &[Domain],
+    params: &Params,
+    range: Option<BundleRange>,
+) -> AdminResult<Response> {
+    targets::policies(service, name).await?;
+    let passing = match domains.contains(&Domain::NonPersistent) {
+        true if params.flag(THIS_BROKER) => service.own_non_persistent_topics(name),
+        true => service.non_persistent_topics(name).await?,
+        false => Vec::new(),
+    };
+    let with_system = params.flag("includeSystemTopic");
+    let encode = move |stored: &[TopicName]| {
+        let topics =
+            stored.iter().filter(|topic| with_system || !topic_list::is_system(topic)).chain(&passing);
+        let topics = topics.filter(|topic| range.is_none_or(|range| range.contains(topic.bundle_hash())));
+        serde_json::to_vec(&topics.map(TopicName::as_str).collect::<Vec<_>>()).expect("texts are JSON")
+    };
+    let body = match domains.contains(&Domain::Persistent) {
+        true => service.list_topics(name, encode).await?,
+        false => encode(&[]).into(),
+    };
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// What is done to subscriptions all over a namespace.
+#[derive(Clone, Copy)]
+enum Drop {
+    Backlog,
+    Subscription,
+}
+
+async fn clear_backlogs(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {
+    on_each(&service, &name, None, Drop::Backlog).await
+}
+
+async fn clear_backlog(
+    service: Service,
+    Namespace(name): Namespace,
+    Subscription(subscription): Subscription,
+) -> AdminResult<NoContent> {
+    on_each(&service, &name, Some(subscription), Drop::Backlog).await
+}
+
+async fn unsubscribe(
+    service: Service,
+    Namespace(name): Namespace,
+    Subscription(subscription): Subscription,
+) -> AdminResult<NoContent> {
+    on_each(&service, &name, Some(subscription), Drop::Subscription).await
+}
+
+/// `None`: every subscription. Topics that another broker serves are changed there.
+async fn on_each(
+    service: &Arc<BrokerService>,
+    name: &NamespaceName,
+    subscription: Option<String>,
+    what: Drop,
+) -> AdminResult<NoContent> {
+    targets::policies(service, name).await?;
+    for topic in service.store.scalable_topics(name).await? {
+        let request = match (what, subscription.clone()) {
+            (Drop::Subscription, Some(name)) => Request::Unsubscribe { name, force: false },
+            (_, name) => Request::SkipAll { name },
+        };
+        // The topic or the subscription may not be there.
+        match controller::request(service, &topic, request).await.map_err(AdminError::from) {
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
+    let topics = targets::stored(service, name).await?;
+    let located = stream::iter(topics).map(|topic| async move {
+        let owner = service.remote_owner(&topic).await?;
+        Ok::<_, AdminError>((topic, owner))
+    });
+    let located: Vec<_> = located.buffered(TOPICS_AT_A_TIME).try_collect().await?;
+    let (theirs, ours): (Vec<_>, Vec<_>) = located.into_iter().partition(|(_, owner)| owner.is_some());
+    let theirs = theirs.into_iter().filter_map(|(topic, owner)| Some((topic, owner?)));
+    stream::iter(theirs)
+        .map(|(topic, owner)| at_owner(service, topic, owner, subscription.as_deref(), what))
+        .buffer_unordered(TOPICS_AT_A_TIME)
+        .try_collect::<()>()
+        .await?;
+    let ours = ours.into_iter().map(|(topic, _)| topic).collect();
+    let which = subscription.map_or(Which::All, Which::NamedIfPresent);
+    let drop = move |topic: Handle, name: String| async move {
+        match what {
+            Drop::Backlog => topic.skip_all(&name).await,
+            Drop::Subscription => topic.delete_subscription(&name, false).await,
+        }
+    };
+    subscription_changes::apply(service, ours, which, false, drop).await?;
+    Ok(NoContent)
+}
+
+async fn at_owner(
+    service: &BrokerService,
+    topic: TopicName,
+    owner: Owner,
+    subscription: Option<&str>,
+    what: Drop,
+) -> AdminResult<()> {
+    let path = topic_path(&topic);
+    let names = match subscription {
+        Some(name) => vec![name.to_owned()],
+        None => {
+            let answer =
+                service.call_broker(&owner, Method::GET, &format!("{path}/subscriptions"), "").await?;
+            match answer.status {
+                200..300 => serde_json::from_slice(&answer.body).map_err(AdminError::internal)?,
+                404 => return Ok(()),
+                _ => return Err(answer.into()),
+            }
+        }
+    };
+    for name in names {
+        let path = format!("{path}/subscription/{}", encode(&name));
+        let answer = match what {
+            Drop::Backlog => {
+                service.call_broker(&owner, Method::POST, &format!("{path}/skip_all"), "").await?
+            }
+            Drop::Subscription => service.call_broker(&owner, Method::DELETE, &path, "").await?,
+        };
+        // The topic or the subscription may not be there.
+        if !matches!(answer.status, 200..300 | 404) {
+            return Err(answer.into());
+        }
+    }
+    Ok(())
+}

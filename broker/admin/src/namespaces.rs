@@ -1,0 +1,90 @@
+//! `/namespaces`: namespaces listed, created, deleted.
+
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use magnetar_broker_core::access::{Caller, Permission};
+use magnetar_broker_core::namespace::{Policies, Target};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::policies::{DEAD_LETTER_POLICY, RESOURCE_GROUP};
+use magnetar_common::bundles::{BUNDLES_MAX, Bundles};
+use serde_json::{Map, Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, InPath, Namespace, Params};
+use super::policies::check_clusters;
+use super::routes::Need::TenantAdmin;
+use super::routes::get;
+use super::{Routes, Service, dead_letters, targets};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
+        "/namespaces/{tenant}/{namespace}",
+        get(TenantAdmin, read).put(TenantAdmin, create).post(TenantAdmin, create).delete(TenantAdmin, remove),
+    )
+}
+
+async fn list(service: Service, InPath(tenant): InPath<String>) -> AdminResult<Json<Vec<String>>> {
+    let names = service.store.namespaces(&tenant).await?;
+    Ok(Json(names.iter().map(ToString::to_string).collect()))
+}
+
+async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Json<Policies>> {
+    Ok(Json(targets::policies(&service, &name).await?))
+}
+
+async fn create(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Namespace(name): Namespace,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let policies = first_policies(&service, body.optional_json()?.unwrap_or_default())?;
+    check_clusters(&service, &json!(policies.replication_clusters)).await?;
+    // What has a path of its own needs no less here.
+    if policies.others.contains_key(RESOURCE_GROUP) {
+        service.access.check(&caller, &Permission::Superuser).await?;
+    }
+    if let Some(policy) = policies.others.get(DEAD_LETTER_POLICY) {
+        dead_letters::check_target(&service, &caller, policy).await?;
+    }
+    service.remove_leftovers(&name).await?;
+    service.store.create_namespace(&name, &policies).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, Namespace(name): Namespace, params: Params) -> AdminResult<NoContent> {
+    service.delete(&Target::Namespace(name), params.flag("force")).await?;
+    Ok(NoContent)
+}
+
+/// The policies of a new namespace. Tools often send nothing, or every unset policy as `null`, or bundles as a bare number.
+fn first_policies(service: &BrokerService, mut wanted: Map<String, Value>) -> AdminResult<Policies> {
+    wanted.retain(|_, value| !value.is_null());
+    let bundles = match wanted.remove("bundles") {
+        Some(value) => parse_bundles(service, value)?,
+        None => Bundles::even(service.config.default_bundles),
+    };
+    let mut policies: Policies = serde_json::from_value(Value::Object(wanted))
+        .map_err(|error| AdminError::bad_request(format!("these are no policies: {error}")))?;
+    policies.bundles = bundles;
+    policies.deleted = false;
+    if policies.replication_clusters.is_empty() {
+        policies.replication_clusters = vec![service.config.cluster.clone()];
+    }
+    Ok(policies)
+}
+
+fn parse_bundles(service: &BrokerService, value: Value) -> AdminResult<Bundles> {
+    let has_boundaries = value["boundaries"].as_array().is_some_and(|boundaries| !boundaries.is_empty());
+    if has_boundaries {
+        return serde_json::from_value(value)
+            .map_err(|error| AdminError::precondition(format!("these are no bundles: {error}")));
+    }
+    match value["numBundles"].as_u64() {
+        None | Some(0) => Ok(Bundles::even(service.config.default_bundles)),
+        Some(count) => match u32::try_from(count) {
+            Ok(count) if count <= BUNDLES_MAX => Ok(Bundles::even(count)),
+            _ => Err(AdminError::precondition(format!("a namespace may have 1 to {BUNDLES_MAX} bundles"))),
+        },
+    }
+}

@@ -1,0 +1,192 @@
+//! Partitioned topics: their number of partitions, and statistics over all of them.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::http::Method;
+use axum::response::NoContent;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_core::namespace::PartitionedTopicMetadata;
+use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_topic::{Handle, TopicError, TopicStats};
+use magnetar_common::topic_name::TopicName;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, Namespace, OfDomain, Params, Topic};
+use super::routes::Need::{Lookup, TenantAdmin};
+use super::routes::{get, post};
+use super::topics::check_source;
+use super::{Routes, Service, merged_stats, message_id, targets};
+
+/// Tools ask it of every topic.
+pub(super) fn of_segments() -> Routes {
+    Routes::new().route("/{tenant}/{namespace}/{topic}/partitions", get(Lookup, read))
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/{tenant}/{namespace}/partitioned", get(Lookup, list))
+        .route(
+            "/{tenant}/{namespace}/{topic}/partitions",
+            get(Lookup, read).put(TenantAdmin, create).post(TenantAdmin, grow).delete(TenantAdmin, remove),
+        )
+        .route("/{tenant}/{namespace}/{topic}/createMissedPartitions", post(TenantAdmin, create_missed))
+        .route("/{tenant}/{namespace}/{topic}/partitioned-stats", get(Lookup, stats))
+        .route("/{tenant}/{namespace}/{topic}/partitioned-internalStats", get(Lookup, internal_stats))
+        .route("/{tenant}/{namespace}/{topic}/terminate/partitions", post(TenantAdmin, terminate))
+}
+
+/// Tools send a bare number, or an object with properties.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Partitions {
+    Count(u32),
+    /// In quotes, as some clients send it.
+    Text(String),
+    Full {
+        partitions: u32,
+        #[serde(default)]
+        properties: Option<BTreeMap<String, String>>,
+    },
+}
+
+impl Partitions {
+    fn parts(self) -> AdminResult<(u32, Option<BTreeMap<String, String>>)> {
+        Ok(match self {
+            Partitions::Count(partitions) => (partitions, None),
+            Partitions::Text(text) => {
+                let partitions = text.trim().parse();
+                let no_number = |_| AdminError::bad_request(format!("{text:?} is no number of partitions"));
+                (partitions.map_err(no_number)?, None)
+            }
+            Partitions::Full { partitions, properties } => (partitions, properties),
+        })
+    }
+}
+
+async fn list(
+    service: Service,
+    OfDomain(domain): OfDomain,
+    Namespace(name): Namespace,
+) -> AdminResult<Json<Vec<String>>> {
+    targets::policies(&service, &name).await?;
+    let topics = service.store.partitioned_topics(domain, &name).await?;
+    Ok(Json(topics.iter().map(ToString::to_string).collect()))
+}
+
+async fn read(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
+    let record = match service.store.partitions(&topic).await? {
+        Some(record) => record,
+        None => {
+            let create = params.flag("checkAllowAutoCreation");
+            let partitions = service.topics.partitions_for_use(&topic, create).await?;
+            PartitionedTopicMetadata { partitions, ..PartitionedTopicMetadata::default() }
+        }
+    };
+    Ok(Json(serde_json::to_value(record).map_err(AdminError::internal)?))
+}
+
+async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
+    let (partitions, properties) = body.json::<Partitions>()?.parts()?;
+    check_source(properties.as_ref().unwrap_or(&BTreeMap::new()))?;
+    let record = PartitionedTopicMetadata { partitions, properties, ..PartitionedTopicMetadata::default() };
+    service.store.create_partitioned(&topic, &record, service.config.max_partitions).await?;
+    Ok(NoContent)
+}
+
+async fn grow(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
+    let (count, _) = body.json::<Partitions>()?.parts()?;
+    partitions::grow(&service, &topic, count).await?;
+    Ok(NoContent)
+}
+
+/// Creates the partitions that no client has used yet, so that each is listed and has its subscriptions.
+async fn create_missed(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+    let record = metadata(&service, &topic).await?;
+    partitions::create_missed(&service, &topic, record.partitions).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
+    service.delete_partitioned(&topic, params.flag("force")).await?;
+    Ok(NoContent)
+}
+
+pub(super) async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
+    let (record, mut partitions) =
+        of_partitions(&service, &topic, "stats", async |handle| handle.measured_stats().await).await?;
+    let mut all = merged_stats::of(partitions.values());
+    // Unused ones have empty statistics.
+    let unused = serde_json::to_value(TopicStats::default()).map_err(AdminError::internal)?;
+    for partition in 0..record["partitions"].as_u64().and_then(|n| u32::try_from(n).ok()).unwrap_or(0) {
+        partitions.entry(topic.with_partition(partition).to_string()).or_insert_with(|| unused.clone());
+    }
+    // Single partitions are left out only on demand.
+    if params.get("perPartition") == Some("false") {
+        partitions.clear();
+    }
+    all.insert("metadata".into(), record);
+    all.insert("partitions".into(), Value::Object(partitions));
+    Ok(Json(Value::Object(all)))
+}
+
+async fn internal_stats(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let (record, partitions) =
+        of_partitions(&service, &topic, "internalStats", async |handle| handle.internal_stats().await)
+            .await?;
+    Ok(Json(json!({ "metadata": record, "partitions": partitions })))
+}
+
+async fn terminate(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let record = metadata(&service, &topic).await?;
+    let mut last = Map::new();
+    for partition in 0..record.partitions {
+        let name = topic.with_partition(partition);
+        let position = match service.remote_owner(&name).await? {
+            Some(owner) => targets::ask_owner(&service, &owner, Method::POST, &name, "terminate").await?,
+            None => message_id::to_json(&name, targets::load(&service, &name).await?.terminate().await?),
+        };
+        last.insert(partition.to_string(), position);
+    }
+    Ok(Json(Value::Object(last)))
+}
+
+async fn metadata(service: &BrokerService, topic: &TopicName) -> AdminResult<PartitionedTopicMetadata> {
+    let found = service.store.partitions(topic).await?;
+    found.ok_or_else(|| {
+        AdminError::not_found(format!("partitioned topic {topic}"))
+            .with_hint("for a topic without partitions use the plain verb, such as `stats`")
+    })
+}
+
+/// What every partition that was used already answers, by its name, beside the topic's metadata. `call` is the path of the
+/// same question at another broker.
+async fn of_partitions<T: Serialize>(
+    service: &BrokerService,
+    topic: &TopicName,
+    call: &str,
+    ask: impl AsyncFn(Handle) -> Result<T, TopicError>,
+) -> AdminResult<(Value, Map<String, Value>)> {
+    let record = metadata(service, topic).await?;
+    let ask = &ask;
+    let one = |name: TopicName| async move {
+        if !targets::is_used(service, &name).await? {
+            return Ok::<_, AdminError>(None);
+        }
+        let answer = match service.remote_owner(&name).await? {
+            Some(owner) => targets::ask_owner(service, &owner, Method::GET, &name, call).await?,
+            None => {
+                let answer = ask(targets::load(service, &name).await?).await?;
+                serde_json::to_value(answer).map_err(AdminError::internal)?
+            }
+        };
+        Ok(Some((name.to_string(), answer)))
+    };
+    let names = (0..record.partitions).map(|partition| topic.with_partition(partition));
+    let answers: Vec<_> =
+        stream::iter(names).map(one).buffered(targets::TOPICS_AT_A_TIME).try_collect().await?;
+    let record = serde_json::to_value(record).map_err(AdminError::internal)?;
+    Ok((record, answers.into_iter().flatten().collect()))
+}

@@ -1,0 +1,254 @@
+//! Moves dead letters back to the topics they came from, where every subscription gets them as new messages.
+//!
+//! A letter is durable there before it is acknowledged here. A call may be repeated after an error; a message may then be twice
+//! in its topic. Pulsar does not have this path.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use bytes::Bytes;
+use magnetar_broker_core::access::{Denied, Permission, Scope};
+use magnetar_broker_topic::{Acked, Handle, History, Returned, returned};
+use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_proto::ids::Position;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::Routes;
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, Subscription, Topic};
+use super::messages::{Browser, missing, partition_of};
+use super::routes::Need::TenantAdmin;
+use super::routes::post;
+use super::targets::{self, Call};
+use crate::browse::Change;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route(
+            "/{tenant}/{namespace}/{topic}/subscription/{subscription}/replayDeadLetters",
+            post(TenantAdmin, replay),
+        )
+        .wrapped(|router| router.layer(Extension(UnderWay::default())))
+}
+
+/// Subscriptions that are being replayed. A caller that has lost patience and asks again would send their letters twice.
+#[derive(Clone, Default)]
+struct UnderWay(Arc<Mutex<Vec<Weak<Claim>>>>);
+
+type Claim = (TopicName, String);
+
+impl UnderWay {
+    fn claim(&self, topic: &TopicName, subscription: &str) -> AdminResult<Arc<Claim>> {
+        let claim = Arc::new((topic.clone(), subscription.to_owned()));
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|other| other.strong_count() > 0);
+        if all.iter().filter_map(Weak::upgrade).any(|other| other == claim) {
+            return Err(AdminError::conflict(format!(
+                "letters of {topic} are being replayed; wait until its backlog stands still"
+            )));
+        }
+        all.push(Arc::downgrade(&claim));
+        Ok(claim)
+    }
+}
+
+/// Without `messages`: all that the subscription has not acknowledged by now.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Chosen {
+    messages: Option<Vec<Change>>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Replayed {
+    /// Entries, or chosen messages, that are in their topics again.
+    entries: u64,
+    /// Those that name no topic that the caller may produce to; they stay.
+    left: u64,
+}
+
+async fn replay(
+    browser: Browser,
+    Extension(under_way): Extension<UnderWay>,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<Json<Replayed>> {
+    let mut work = Vec::new();
+    match body.optional_json::<Chosen>()?.unwrap_or_default().messages {
+        None => {
+            work.extend(targets::used(&browser.service, &topic).await?.into_iter().map(|topic| (topic, None)))
+        }
+        Some(chosen) => {
+            for change in chosen {
+                work.push((partition_of(&browser.service, &topic, change.id).await?, Some(change)));
+            }
+        }
+    }
+    let (rest, mut all) = (format!("subscription/{}/replayDeadLetters", encode(&name)), Replayed::default());
+    let mut subscribed = work.len();
+    for (topic, change) in work {
+        let body = json!(Chosen { messages: change.clone().map(|change| vec![change]) });
+        let call = Call { caller: &browser.caller, topic: &topic, rest: &rest, body: Some(body) };
+        let is_all = change.is_none();
+        let here = async {
+            let _claim = under_way.claim(&topic, &name)?;
+            Replay::begin(&browser, &topic, &name).await?.run(change).await
+        };
+        let done = match call.or(&browser.service, here).await {
+            Ok(done) => done,
+            // A partition has the subscription only once it has got a letter.
+            Err(error) if error.is_not_found() && is_all && subscribed > 1 => {
+                subscribed -= 1;
+                continue;
+            }
+            Err(error) if all.entries > 0 => {
+                return Err(error.with_hint(format!("{} before it were replayed", all.entries)));
+            }
+            Err(error) => return Err(error),
+        };
+        all = Replayed { entries: all.entries + done.entries, left: all.left + done.left };
+    }
+    Ok(Json(all))
+}
+
+struct Replay<'a> {
+    browser: &'a Browser,
+    topic: &'a TopicName,
+    subscription: &'a str,
+    handle: Handle,
+    history: History,
+    done: Replayed,
+}
+
+impl<'a> Replay<'a> {
+    /// 412 with consumers connected: they would get the same messages.
+    async fn begin(browser: &'a Browser, topic: &'a TopicName, subscription: &'a str) -> AdminResult<Self> {
+        let handle = targets::load(&browser.service, topic).await?;
+        if handle
+            .stats()
+            .await?
+            .subscriptions
+            .get(subscription)
+            .is_some_and(|found| !found.consumers.is_empty())
+        {
+            return Err(AdminError::precondition(format!(
+                "subscription {subscription} has consumers; close them first"
+            )));
+        }
+        let history = handle.history(Some(subscription)).await?;
+        Ok(Replay { browser, topic, subscription, handle, history, done: Replayed::default() })
+    }
+
+    async fn run(mut self, change: Option<Change>) -> AdminResult<Replayed> {
+        match change {
+            Some(change) => self.one(change).await?,
+            None => self.all().await?,
+        }
+        Ok(self.done)
+    }
+
+    async fn all(&mut self) -> AdminResult<()> {
+        let mut backlog = self.handle.backlog(self.subscription).await?;
+        while let entries @ [_, ..] = &backlog.next().await?[..] {
+            for entry in entries {
+                // It may have been skipped meanwhile.
+                self.history = self.handle.history(Some(self.subscription)).await?;
+                let letters = self
+                    .letters(&entry.headers_and_payload)
+                    .map(|all| self.unacked(entry.position, all, None));
+                self.send(
+                    letters,
+                    Acked { position: entry.position, remaining: Vec::new(), batch_size: None },
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn one(&mut self, change: Change) -> AdminResult<()> {
+        let id = change.id;
+        let stored = self.history.entry(id.position).await?.ok_or_else(|| missing(self.topic, id))?.bytes;
+        let no_letter = || {
+            AdminError::precondition(format!("{id} names no topic that it came from; it is no dead letter"))
+        };
+        let all = self.letters(&stored).ok_or_else(no_letter)?;
+        let (count, letters) = (all.len() as u32, self.unacked(id.position, all, id.index));
+        if letters.is_empty() {
+            let reason = format!(
+                "{id} does not wait in {}: it was replayed or skipped; leave it out",
+                self.subscription
+            );
+            return Err(AdminError::conflict(reason));
+        }
+        let letters = match change.is_none() {
+            true => Some(letters),
+            false => self.letters(&self.browser.changed(self.topic, stored, change).await?),
+        };
+        let remaining = id.index.filter(|_| count > 1).map(|index| all_but(index, count)).unwrap_or_default();
+        self.send(letters, Acked { position: id.position, remaining, batch_size: Some(count) }).await
+    }
+
+    fn letters(&self, stored: &Bytes) -> Option<Returned> {
+        returned(stored, self.browser.service.clock.unix_ms()).ok()?
+    }
+
+    fn unacked(&self, position: Position, letters: Returned, only: Option<u32>) -> Returned {
+        // A batch that cannot be opened is one letter, and goes whole unless all of it is acknowledged.
+        let (is_acked, is_whole) =
+            (self.history.acknowledged(position), letters.len() == 1 && !self.history.is_acked(position));
+        let is_wanted = |index| (is_whole || !is_acked(index)) && only.is_none_or(|only| only == index);
+        (0..).zip(letters).filter(|(index, _)| is_wanted(*index)).map(|(_, letter)| letter).collect()
+    }
+
+    async fn send(&mut self, letters: Option<Returned>, acked: Acked) -> AdminResult<()> {
+        let Browser { service, caller, .. } = self.browser;
+        let mut is_allowed = true;
+        // Any producer can write a message that names any topic.
+        for (topic, _) in letters.iter().flatten() {
+            match service.access.check(caller, &Permission::Produce(Scope::Topic(topic.clone()))).await {
+                Err(Denied::Forbidden { .. }) => is_allowed = false,
+                checked => checked?,
+            }
+        }
+        let Some(letters) = letters.filter(|_| is_allowed) else {
+            self.done.left += 1;
+            return Ok(());
+        };
+        for (topic, entry) in letters {
+            service.store_entry(&topic, entry, None).await.map_err(|error| {
+                let reason = format!("entry {} could not be stored in {topic}: {error}", acked.position);
+                AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+            })?;
+        }
+        self.handle.skip_messages(self.subscription, vec![acked]).await?;
+        self.done.entries += 1;
+        Ok(())
+    }
+}
+
+/// A bit for each other message of a batch.
+fn all_but(index: u32, count: u32) -> Vec<u64> {
+    let mut set = vec![0; count.div_ceil(64) as usize];
+    (0..count)
+        .filter(|other| *other != index)
+        .for_each(|other| set[other as usize / 64] |= 1 << (other % 64));
+    set
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_replay_of_a_subscription_is_refused_until_the_first_has_ended() {
+        let (under_way, topic) = (UnderWay::default(), "t".parse().unwrap());
+        let first = under_way.claim(&topic, "a");
+        assert!(under_way.claim(&topic, "a").is_err() && under_way.claim(&topic, "b").is_ok());
+        drop(first);
+        assert!(under_way.claim(&topic, "a").is_ok());
+    }
+}

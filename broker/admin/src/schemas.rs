@@ -1,0 +1,236 @@
+//! `/schemas`: the versions of a topic's schema.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use bytes::Bytes;
+use magnetar_broker_core::namespace;
+use magnetar_broker_core::namespace::{PolicyCache, SchemaRecord};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_message::schemas::Rule;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::pulsar::api;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, Last, Params, Topic};
+use super::routes::Need::{Lookup, Produce, TenantAdmin};
+use super::routes::{get, post};
+use super::{Routes, Service, targets};
+
+/// As REST spells the types, in the order of their numbers in the protocol.
+const TYPES: [&str; 23] = [
+    "NONE",
+    "STRING",
+    "JSON",
+    "PROTOBUF",
+    "AVRO",
+    "BOOLEAN",
+    "INT8",
+    "INT16",
+    "INT32",
+    "INT64",
+    "FLOAT",
+    "DOUBLE",
+    "DATE",
+    "TIME",
+    "TIMESTAMP",
+    "KEY_VALUE",
+    "INSTANT",
+    "LOCAL_DATE",
+    "LOCAL_TIME",
+    "LOCAL_DATE_TIME",
+    "PROTOBUF_NATIVE",
+    "AUTO_CONSUME",
+    "EXTERNAL",
+];
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route(
+            "/schemas/{tenant}/{namespace}/{topic}/schema",
+            get(Lookup, latest).post(Produce, add).delete(TenantAdmin, remove),
+        )
+        .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(Lookup, version))
+        .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(Lookup, all))
+        .route("/schemas/{tenant}/{namespace}/{topic}/metadata", get(Lookup, metadata))
+        .route("/schemas/{tenant}/{namespace}/{topic}/version", post(Lookup, version_of))
+        .route("/schemas/{tenant}/{namespace}/{topic}/compatibility", post(TenantAdmin, compatibility))
+}
+
+/// A schema as tools send it. The text of a KEY_VALUE schema is a JSON object of both.
+#[derive(Deserialize)]
+pub(super) struct Posted {
+    r#type: String,
+    #[serde(default)]
+    schema: String,
+    #[serde(default)]
+    properties: Option<BTreeMap<String, String>>,
+}
+
+impl Posted {
+    /// No schema at all: Java's name for it.
+    pub(super) fn is_of_bytes(&self) -> bool {
+        ["BYTES", "NONE"].contains(&self.r#type.as_str())
+    }
+
+    pub(super) fn into_schema(self, topic: &TopicName) -> AdminResult<api::Schema> {
+        let number = TYPES.iter().position(|name| *name == self.r#type);
+        let kind = number
+            .and_then(|number| api::schema::Type::try_from(i32::try_from(number).ok()?).ok())
+            .ok_or_else(|| AdminError::precondition(format!("{} is no schema type", self.r#type)))?;
+        let data = match kind {
+            api::schema::Type::KeyValue => key_value_data(&self.schema)?,
+            _ => Bytes::from(self.schema),
+        };
+        let properties = self.properties.unwrap_or_default().into_iter();
+        Ok(api::Schema {
+            name: topic.local().to_owned(),
+            schema_data: data,
+            r#type: kind.into(),
+            properties: properties.map(|(key, value)| api::KeyValue { key, value }).collect(),
+        })
+    }
+}
+
+/// Each part's length before it, 4 bytes big-endian: how the protocol carries a KEY_VALUE schema.
+fn key_value_data(text: &str) -> AdminResult<Bytes> {
+    let pair: Value = serde_json::from_str(text)
+        .map_err(|error| AdminError::precondition(format!("a KEY_VALUE schema is JSON: {error}")))?;
+    let mut data = Vec::new();
+    for name in ["key", "value"] {
+        let part = match &pair[name] {
+            Value::String(text) => text.clone(),
+            Value::Null => String::new(),
+            other => other.to_string(),
+        };
+        let length =
+            u32::try_from(part.len()).map_err(|_| AdminError::precondition("the schema is too large"))?;
+        data.extend_from_slice(&length.to_be_bytes());
+        data.extend_from_slice(part.as_bytes());
+    }
+    Ok(data.into())
+}
+
+/// The reverse of [`key_value_data`]; `None` for bytes that are no pair.
+fn key_value_text(data: &[u8]) -> Option<String> {
+    let (key, rest) = take_part(data)?;
+    let (value, _) = take_part(rest)?;
+    Some(json!({ "key": key, "value": value }).to_string())
+}
+
+fn take_part(data: &[u8]) -> Option<(Value, &[u8])> {
+    let (length, rest) = data.split_first_chunk::<4>()?;
+    let (part, rest) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
+    let text = String::from_utf8_lossy(part);
+    let value = serde_json::from_str(&text).unwrap_or_else(|_| Value::String(text.into_owned()));
+    Some((value, rest))
+}
+
+fn to_json(version: u64, record: SchemaRecord) -> Value {
+    let schema = record.schema;
+    let kind = usize::try_from(schema.r#type).ok().and_then(|number| TYPES.get(number));
+    let pair = (schema.r#type() == api::schema::Type::KeyValue).then(|| key_value_text(&schema.schema_data));
+    let data = pair.flatten().unwrap_or_else(|| String::from_utf8_lossy(&schema.schema_data).into_owned());
+    let properties: BTreeMap<_, _> =
+        schema.properties.into_iter().map(|property| (property.key, property.value)).collect();
+    json!({
+        "version": version,
+        "type": kind.unwrap_or(&TYPES[0]),
+        "timestamp": record.timestamp_ms,
+        "data": data,
+        "properties": properties,
+    })
+}
+
+fn no_schema(topic: &TopicName) -> AdminError {
+    AdminError::not_found(format!("a schema of topic {topic}"))
+        .with_hint("a producer with a schema adds it, or `schemas upload`")
+}
+
+async fn latest(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let (version, record) = service.schemas.latest(&topic).await?.ok_or_else(|| no_schema(&topic))?;
+    Ok(Json(to_json(version, record)))
+}
+
+async fn version(
+    service: Service,
+    Topic(topic): Topic,
+    Last(version): Last<u64>,
+) -> AdminResult<Json<Value>> {
+    let record = service.schemas.version(&topic, version).await?.ok_or_else(|| no_schema(&topic))?;
+    Ok(Json(to_json(version, record)))
+}
+
+async fn all(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let versions = service.schemas.all(&topic).await?.into_iter();
+    let list: Vec<_> = versions.map(|(version, record)| to_json(version, record)).collect();
+    Ok(Json(json!({ "getSchemaResponses": list })))
+}
+
+/// The versions without their schemas.
+async fn metadata(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let versions = service.schemas.all(&topic).await?;
+    let index: Vec<_> = versions.iter().map(|(version, _)| json!({ "version": version })).collect();
+    let info = index.last().ok_or_else(|| no_schema(&topic))?;
+    Ok(Json(json!({ "info": info, "index": index })))
+}
+
+async fn add(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
+    targets::policies(&service, topic.namespace()).await?;
+    let schema = body.json::<Posted>()?.into_schema(&topic)?;
+    let version = service.schemas.add(&topic, &schema, rule(&service, &topic).await?.strategy).await?;
+    Ok(Json(json!({ "version": version })))
+}
+
+/// Answers the version that the deletion took. `force` deletes those before it too, and what was stored with them cannot be
+/// read by its schema any more.
+async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
+    service.schemas.latest(&topic).await?.ok_or_else(|| no_schema(&topic))?;
+    let version = service.schemas.delete(&topic, params.flag("force")).await?;
+    Ok(Json(json!({ "version": version })))
+}
+
+async fn version_of(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
+    let wanted = body.json::<Posted>()?.into_schema(&topic)?;
+    let found = namespace::version_of(&service.schemas.all(&topic).await?, &wanted);
+    let version = found.ok_or_else(|| no_schema(&topic))?;
+    Ok(Json(json!({ "version": version })))
+}
+
+/// As stored now, whatever the broker remembers.
+pub(super) async fn rule(service: &BrokerService, topic: &TopicName) -> AdminResult<Rule> {
+    Ok(PolicyCache::new(service.store.clone()).schema_rule(topic).await?)
+}
+
+/// Answers as if the schema were added. Tools look at the status alone.
+async fn compatibility(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
+    let schema = body.json::<Posted>()?.into_schema(&topic)?;
+    let strategy = rule(&service, &topic).await?.strategy;
+    service.schemas.check(&topic, &schema, strategy).await?;
+    Ok(Json(json!({
+        "compatibility": true,
+        "isCompatibility": true,
+        "schemaCompatibilityStrategy": strategy.name(),
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_value_schema_survives_the_way_in_and_out() {
+        let data = key_value_data(r#"{"key":{"type":"string"},"value":""}"#).expect("a pair");
+        let text = key_value_text(&data).expect("a pair");
+        assert_eq!(text, r#"{"key":{"type":"string"},"value":""}"#);
+        assert_eq!(key_value_text(&[0, 0, 0, 9, 1]), None);
+    }
+
+    #[test]
+    fn types_are_named_by_their_numbers() {
+        assert_eq!(TYPES[api::schema::Type::KeyValue as usize], "KEY_VALUE");
+        assert_eq!(TYPES[api::schema::Type::External as usize], "EXTERNAL");
+    }
+}

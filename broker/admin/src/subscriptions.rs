@@ -1,0 +1,266 @@
+//! Subscriptions. Of a partitioned topic, a call acts on all partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError};
+use magnetar_common::topic_name::TopicName;
+
+use super::error::{AdminError, AdminResult, not_part};
+use super::extract::{Body, Last, Params, Subscription, Topic};
+use super::message_id::{MessageId, MessageIds, start_in_batch};
+use super::routes::Need::{Consume, ConsumeAll};
+use super::routes::{get, post, put};
+use super::subscription_changes::{self, Which};
+use super::{Routes, Service, backlog, entries, targets};
+
+pub(super) fn names() -> Routes {
+    Routes::new().route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))
+}
+
+pub(super) fn routes() -> Routes {
+    let of_subscription = Routes::new()
+        .route("/", put(Consume, create).delete(Consume, remove))
+        .route("/skip_all", post(Consume, skip_all))
+        .route("/skip/{count}", post(Consume, skip))
+        .route("/skipByMessageIds", post(Consume, skip_ids))
+        .route("/resetcursor", post(Consume, reset_to_message))
+        .route("/resetcursor/{count}", post(Consume, reset_to_time))
+        .route("/expireMessages", post(Consume, expire_up_to))
+        .route("/expireMessages/{count}", post(Consume, expire))
+        .route("/properties", get(Consume, properties).put(Consume, describe))
+        .route("/analyzeBacklog", post(Consume, backlog::analyze))
+        .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated));
+    names()
+        .route(
+            "/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}",
+            post(ConsumeAll, expire_all),
+        )
+        .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", of_subscription)
+}
+
+/// Changes subscriptions of the topic, or of all its partitions.
+async fn on_each<C, F>(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    which: Which,
+    change: C,
+) -> AdminResult<NoContent>
+where
+    C: Fn(Handle, String) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<(), TopicError>> + Send + 'static,
+{
+    let topics = targets::of_topic(service, topic).await?;
+    subscription_changes::apply(service, topics, which, false, change).await?;
+    Ok(NoContent)
+}
+
+async fn list(service: Service, Topic(topic): Topic) -> AdminResult<Json<BTreeSet<String>>> {
+    let mut names = BTreeSet::new();
+    for name in targets::of_topic(&service, &topic).await? {
+        // A partition that was never used has none; asking it would create it.
+        if name != topic && !service.store.topic_exists(&name).await? {
+            continue;
+        }
+        names.extend(targets::load(&service, &name).await?.subscriptions().await?);
+    }
+    Ok(Json(names))
+}
+
+/// Without a body the subscription begins at the latest message. A topic that its first use may create is created.
+async fn create(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let id = body.optional_json::<MessageId>()?;
+    let start = id.as_ref().map_or(Ok(StartPosition::Latest), MessageId::start)?;
+    let properties = id.map(MessageId::into_properties).unwrap_or_default();
+    service.topics.partitions_for_use(&topic, true).await?;
+    let create = move |topic: Handle, name: String| {
+        let (start, properties) = (start.clone(), properties.clone());
+        async move { topic.create_subscription(&name, start, properties).await }
+    };
+    let topics = targets::of_topic(&service, &topic).await?;
+    subscription_changes::apply(&service, topics, Which::Named(name), true, create).await?;
+    Ok(NoContent)
+}
+
+/// Of a partitioned topic all partitions have the same.
+async fn properties(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+) -> AdminResult<Json<BTreeMap<String, String>>> {
+    let used = targets::used(&service, &topic).await?;
+    let one = used.first().ok_or_else(|| AdminError::not_found(format!("subscription {name}")))?;
+    Ok(Json(targets::load(&service, one).await?.subscription_properties(&name, None).await?))
+}
+
+async fn describe(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let properties: BTreeMap<String, String> = body.json()?;
+    let describe = move |topic: Handle, name: String| {
+        let properties = properties.clone();
+        async move { topic.subscription_properties(&name, Some(properties)).await.map(drop) }
+    };
+    on_each(&service, &topic, Which::Named(name), describe).await
+}
+
+/// By topic.
+async fn is_replicated(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+) -> AdminResult<Json<BTreeMap<String, bool>>> {
+    let topics = targets::used(&service, &topic).await?;
+    if topics.first() == Some(&topic) {
+        targets::load(&service, &topic).await?.subscription_properties(&name, None).await?;
+    }
+    Ok(Json(topics.iter().map(|topic| (topic.to_string(), false)).collect()))
+}
+
+async fn set_replicated(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let Json(_) = is_replicated(service, Topic(topic), Subscription(name)).await?;
+    match body.json()? {
+        true => Err(not_part("the replication to other clusters")),
+        false => Ok(NoContent),
+    }
+}
+
+async fn remove(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    params: Params,
+) -> AdminResult<NoContent> {
+    let force = params.flag("force");
+    let delete =
+        move |topic: Handle, name: String| async move { topic.delete_subscription(&name, force).await };
+    on_each(&service, &topic, Which::Named(name), delete).await
+}
+
+async fn skip_all(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+) -> AdminResult<NoContent> {
+    let skip = |topic: Handle, name: String| async move { topic.skip_all(&name).await };
+    on_each(&service, &topic, Which::Named(name), skip).await
+}
+
+/// 405 for a partitioned topic: a count is about one partition.
+async fn skip(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    Last(count): Last<u64>,
+) -> AdminResult<NoContent> {
+    targets::load(&service, &topic).await?.skip(&name, count).await?;
+    Ok(NoContent)
+}
+
+/// 405 for a partitioned topic: a message is in one partition.
+async fn skip_ids(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let ids = body.json::<MessageIds>()?.positions()?;
+    targets::load(&service, &topic).await?.skip_ids(&name, ids).await?;
+    Ok(NoContent)
+}
+
+async fn reset_to_time(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    Last(unix_ms): Last<u64>,
+) -> AdminResult<NoContent> {
+    let reset = move |topic: Handle, name: String| async move {
+        topic.reset_cursor(&name, SeekTarget::PublishTime(unix_ms)).await
+    };
+    on_each(&service, &topic, Which::Named(name), reset).await
+}
+
+/// 405 for a partitioned topic: a message is in one partition. The earliest and the latest are in all.
+async fn reset_to_message(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<NoContent> {
+    let id = body.json::<MessageId>()?;
+    if let end @ (StartPosition::Earliest | StartPosition::Latest) = id.start()? {
+        let reset = move |topic: Handle, name: String| {
+            let target = SeekTarget::Id(end.clone());
+            async move { topic.reset_cursor(&name, target).await }
+        };
+        return on_each(&service, &topic, Which::Named(name), reset).await;
+    }
+    let topic = targets::load(&service, &topic).await?;
+    let start = match id.in_batch() {
+        // Without the entry the size of the batch is unknown; the next entry is meant.
+        Some((position, first)) => match topic.read(position).await? {
+            Some(entry) => start_in_batch(position, first, entries::messages_in(&entry)?),
+            None => id.start()?,
+        },
+        None => id.start()?,
+    };
+    topic.reset_cursor(&name, SeekTarget::Id(start)).await?;
+    Ok(NoContent)
+}
+
+async fn expire(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    Last(age_seconds): Last<u64>,
+) -> AdminResult<NoContent> {
+    expire_older(&service, &topic, Which::Named(name), age_seconds).await
+}
+
+/// 405 for a partitioned topic: a message is in one partition.
+async fn expire_up_to(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: Body,
+) -> AdminResult<NoContent> {
+    if let Some((last, included)) = body.json::<MessageId>()?.entry()? {
+        targets::load(&service, &topic).await?.expire_up_to(&name, last, included).await?;
+    }
+    Ok(NoContent)
+}
+
+async fn expire_all(
+    service: Service,
+    Topic(topic): Topic,
+    Last(age_seconds): Last<u64>,
+) -> AdminResult<NoContent> {
+    expire_older(&service, &topic, Which::All, age_seconds).await
+}
+
+async fn expire_older(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    which: Which,
+    age_seconds: u64,
+) -> AdminResult<NoContent> {
+    let expire = move |topic: Handle, name: String| async move { topic.expire(&name, age_seconds).await };
+    on_each(service, topic, which, expire).await
+}

@@ -1,0 +1,43 @@
+//! `/tenants`: tenants, with their administrators and clusters.
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::namespace::{Target, TenantInfo};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, InPath, Params};
+use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::get;
+use super::{Routes, Service};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/tenants", get(Superuser, list)).route(
+        "/tenants/{tenant}",
+        get(TenantAdmin, read).put(Superuser, create).post(Superuser, update).delete(Superuser, remove),
+    )
+}
+
+async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {
+    Ok(Json(service.store.tenants().await?))
+}
+
+async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<TenantInfo>> {
+    let found = service.store.tenant(&name).await?;
+    found.map(Json).ok_or_else(|| AdminError::not_found(format!("tenant {name}")))
+}
+
+async fn create(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
+    let info = body.optional_json()?.unwrap_or_default();
+    service.store.create_tenant(&name, &info).await?;
+    Ok(NoContent)
+}
+
+async fn update(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
+    service.store.update_tenant(&name, body.json()?).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, InPath(name): InPath<String>, params: Params) -> AdminResult<NoContent> {
+    service.delete(&Target::Tenant(name), params.flag("force")).await?;
+    Ok(NoContent)
+}

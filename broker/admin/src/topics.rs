@@ -1,0 +1,256 @@
+//! Topics: created, deleted, inspected, unloaded, terminated, compacted.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, NoContent, Response};
+use magnetar_broker_core::deletion::MARKED;
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::{CompactionStatus, Timeline};
+use magnetar_common::bundles::{BundleRange, InvalidRange};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto::bookkeeper::paths::ledger_path;
+use magnetar_proto::ids::LedgerId;
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult, not_part};
+use super::extract::{Body, Last, Namespace, OfDomain, Params, Topic};
+use super::namespace_topics::listed;
+use super::routes::Need::{Consume, List, Lookup, TenantAdmin};
+use super::routes::{delete, get, post, put};
+use super::{Routes, Service, internal_info, message_id, partitions, targets};
+
+pub(super) fn of_segments() -> Routes {
+    Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/stats", get(Lookup, stats))
+        .route("/{tenant}/{namespace}/{topic}/internalStats", get(Lookup, internal_stats))
+        .route("/{tenant}/{namespace}/{topic}/timeline", get(Lookup, timeline))
+        .route("/{tenant}/{namespace}/{topic}/unload", put(TenantAdmin, unload))
+}
+
+pub(super) fn routes() -> Routes {
+    of_segments()
+        .route("/{tenant}/{namespace}", get(List, list))
+        .route(
+            "/{tenant}/{namespace}/{topic}",
+            get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove),
+        )
+        .route("/{tenant}/{namespace}/{topic}/internal-info", get(Lookup, internal_info::read))
+        .route(
+            "/{tenant}/{namespace}/{topic}/offload",
+            get(TenantAdmin, offload_status).put(TenantAdmin, offload),
+        )
+        .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(Consume, last_message_id))
+        .route("/{tenant}/{namespace}/{topic}/terminate", post(TenantAdmin, terminate))
+        .route("/{tenant}/{namespace}/{topic}/truncate", delete(TenantAdmin, truncate))
+        .route("/{tenant}/{namespace}/{topic}/trim", post(TenantAdmin, trim))
+        .route(
+            "/{tenant}/{namespace}/{topic}/compaction",
+            get(TenantAdmin, compaction_status).put(TenantAdmin, compact),
+        )
+        .route(
+            "/{tenant}/{namespace}/{topic}/properties",
+            get(Lookup, properties).put(TenantAdmin, set_properties).delete(TenantAdmin, remove_property),
+        )
+}
+
+async fn list(
+    service: Service,
+    OfDomain(domain): OfDomain,
+    Namespace(name): Namespace,
+    params: Params,
+) -> AdminResult<Response> {
+    let range = params.get("bundle").map(bundle).transpose()?;
+    listed(&service, &name, &[domain], &params, range).await
+}
+
+fn bundle(text: &str) -> AdminResult<BundleRange> {
+    text.parse().map_err(|error: InvalidRange| AdminError::precondition(error.to_string()))
+}
+
+/// The last part of the path is a range of hashes here.
+async fn list_in_bundle(
+    service: Service,
+    OfDomain(domain): OfDomain,
+    Namespace(name): Namespace,
+    Last(topic): Last<String>,
+    params: Params,
+) -> AdminResult<Response> {
+    let no_bundle = format!("{topic} is no bundle; to look at a topic use …/stats");
+    let range = bundle(&topic).map_err(|_| AdminError::new(StatusCode::METHOD_NOT_ALLOWED, no_bundle))?;
+    listed(&service, &name, &[domain], &params, Some(range)).await
+}
+
+async fn offload_status(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    targets::load(&service, &topic).await?;
+    Ok(Json(json!({ "status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": null })))
+}
+
+async fn offload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+    targets::load(&service, &topic).await?;
+    Err(not_part("the offloading of ledgers"))
+}
+
+/// The body may carry the topic's properties.
+async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
+    if service.store.partitions(&topic).await?.is_some() {
+        return Err(AdminError::conflict(format!("partitioned topic {topic} exists already")));
+    }
+    let properties = body.optional_json::<BTreeMap<String, String>>()?.unwrap_or_default();
+    check_source(&properties)?;
+    let handle = service.topics.create(&topic).await?;
+    if !properties.is_empty() {
+        handle.change_properties(changes(properties)).await?;
+    }
+    Ok(NoContent)
+}
+
+/// Pulsar's tools create a shadow topic as one with this property.
+pub(super) fn check_source(properties: &BTreeMap<String, String>) -> AdminResult<()> {
+    match properties.contains_key("PULSAR.SHADOW_SOURCE") {
+        true => Err(not_part("the replication to shadow topics")),
+        false => Ok(()),
+    }
+}
+
+fn changes(properties: BTreeMap<String, String>) -> Vec<(String, Option<String>)> {
+    properties.into_iter().map(|(key, value)| (key, Some(value))).collect()
+}
+
+/// Those of a partitioned topic are in its record.
+async fn properties(service: Service, Topic(topic): Topic) -> AdminResult<Json<BTreeMap<String, String>>> {
+    if let Some(record) = service.store.partitions(&topic).await? {
+        return Ok(Json(record.properties.unwrap_or_default()));
+    }
+    Ok(Json(targets::load(&service, &topic).await?.properties().await?))
+}
+
+async fn set_properties(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
+    change_properties(&service, &topic, changes(body.json()?)).await
+}
+
+async fn change_properties(
+    service: &BrokerService,
+    topic: &TopicName,
+    changes: Vec<(String, Option<String>)>,
+) -> AdminResult<NoContent> {
+    if service.store.partitions(topic).await?.is_some() {
+        service.store.change_partitioned_properties(topic, &changes).await?;
+    } else {
+        targets::load(service, topic).await?.change_properties(changes).await?;
+    }
+    Ok(NoContent)
+}
+
+async fn remove_property(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
+    let key = params.get("key").ok_or_else(|| AdminError::precondition("name the property: …?key=NAME"))?;
+    change_properties(&service, &topic, vec![(key.to_owned(), None)]).await
+}
+
+async fn timeline(service: Service, Topic(topic): Topic) -> AdminResult<Json<Timeline>> {
+    Ok(Json(targets::load(&service, &topic).await?.timeline().await?))
+}
+
+async fn truncate(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+    for name in targets::used(&service, &topic).await? {
+        targets::load(&service, &name).await?.truncate().await?;
+    }
+    Ok(NoContent)
+}
+
+async fn trim(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+    for name in targets::used(&service, &topic).await? {
+        targets::load(&service, &name).await?.trim().await?;
+    }
+    Ok(NoContent)
+}
+
+/// Begins a compaction, of each partition of a partitioned topic. 409 while one is under way.
+async fn compact(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+    for name in targets::used(&service, &topic).await? {
+        targets::load(&service, &name).await?.compact().await?;
+    }
+    Ok(NoContent)
+}
+
+/// Of a partitioned topic, the status of the partition that matters most: one at work, or one that failed.
+async fn compaction_status(service: Service, Topic(topic): Topic) -> AdminResult<Json<CompactionStatus>> {
+    let mut most = CompactionStatus::default();
+    for name in targets::used(&service, &topic).await? {
+        let status = targets::load(&service, &name).await?.compaction_status().await?;
+        if status.status > most.status {
+            most = status;
+        }
+    }
+    Ok(Json(most))
+}
+
+async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
+    if params.flag(MARKED) {
+        service.delete_marked_log(&topic).await?;
+        return Ok(NoContent);
+    }
+    if service.store.partitions(&topic).await?.is_some() {
+        return Err(AdminError::precondition(format!(
+            "topic {topic} is partitioned; use delete-partitioned-topic (…/partitions)"
+        )));
+    }
+    service.delete_topic(&topic, params.flag("force")).await?;
+    Ok(NoContent)
+}
+
+async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Response> {
+    if service.topics.get(&topic).is_none() && service.store.partitions(&topic).await?.is_some() {
+        return Ok(partitions::stats(service, Topic(topic), params).await.into_response());
+    }
+    let mut stats = targets::load(&service, &topic).await?.measured_stats().await?;
+    if params.flag("excludePublishers") {
+        stats.publishers.clear();
+    }
+    if params.flag("excludeConsumers") {
+        for subscription in stats.subscriptions.values_mut() {
+            subscription.consumers.clear();
+        }
+    }
+    Ok(Json(stats).into_response())
+}
+
+/// With `metadata=true` also on which bookies each ledger lies.
+async fn internal_stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
+    let stats = targets::load(&service, &topic).await?.internal_stats().await?;
+    let mut stats = serde_json::to_value(stats).map_err(AdminError::internal)?;
+    if params.flag("metadata") {
+        for ledger in stats["ledgers"].as_array_mut().into_iter().flatten() {
+            let Some(id) = ledger["ledgerId"].as_i64().and_then(LedgerId::from_wire) else { continue };
+            // `null` for a ledger that has been deleted meanwhile.
+            let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
+            let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());
+            ledger["metadata"] = record.map(|record| internal_info::shown(&record)).into();
+        }
+    }
+    Ok(Json(stats))
+}
+
+async fn last_message_id(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let last = targets::load(&service, &topic).await?.last_position().await?;
+    Ok(Json(message_id::to_json(&topic, last)))
+}
+
+/// A topic that exists but is not in memory is as good as unloaded.
+async fn unload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+    let topics = targets::of_topic(&service, &topic).await?;
+    let plain = topics.first() == Some(&topic);
+    if plain && !service.store.topic_exists(&topic).await? {
+        return Err(AdminError::not_found(format!("topic {topic}")));
+    }
+    targets::unload(&service, topics).await?;
+    Ok(NoContent)
+}
+
+async fn terminate(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+    let last = targets::load(&service, &topic).await?.terminate().await?;
+    Ok(Json(message_id::to_json(&topic, last)))
+}

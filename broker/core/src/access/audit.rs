@@ -1,0 +1,81 @@
+//! The audit log: one line for each change, with who asked for it from where, and what differs before and after.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use magnetar_common::telemetry::AUDIT;
+use serde_json::{Map, Value, json};
+
+use super::Caller;
+use crate::namespace::Written;
+
+/// Texts below a property with one of these in its name are not logged.
+const SECRETS: [&str; 7] =
+    ["authenticationparameters", "credential", "key", "password", "properties", "secret", "token"];
+/// Their properties are the names of roles and topics, and all of it is to be seen.
+const OPEN: &str = magnetar_broker_topic::policies::GRANTS;
+/// Of each side; a record may have a megabyte.
+const SIDE_BYTES_MAX: usize = 16 << 10;
+
+/// Writes the line. `outcome` is a status of HTTP, or a word.
+pub fn log(caller: &Caller, from: &str, call: &str, outcome: &str, written: &[Written]) {
+    let (role, proxy) = (caller.principal(), caller.proxy());
+    let [before, after] = sides(written);
+    tracing::info!(target: AUDIT, role, proxy, from, call, %outcome, %before, %after);
+}
+
+/// As JSON, by the keys of the records.
+fn sides(written: &[Written]) -> [String; 2] {
+    let json = |bytes: &Option<Bytes>| {
+        bytes.as_ref().and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default()
+    };
+    let (mut before, mut after) = (Map::new(), Map::new());
+    for record in written {
+        before.entry(&record.key).or_insert_with(|| json(&record.before));
+        after.insert(record.key.clone(), json(&record.after));
+    }
+    drop_equal(&mut before, &mut after);
+    [before, after].map(|mut side| {
+        side.values_mut().for_each(|record| hide_secrets(record, false));
+        let mut text = json!(side).to_string();
+        if text.len() > SIDE_BYTES_MAX {
+            // Padding must not push grants out of the line.
+            for record in side.values_mut().filter_map(Value::as_object_mut) {
+                record.retain(|name, _| name == OPEN);
+                record.insert("…".into(), "…".into());
+            }
+            text = json!(side).to_string();
+        }
+        if text.len() > SIDE_BYTES_MAX {
+            text.replace_range(text.floor_char_boundary(SIDE_BYTES_MAX).., "…");
+        }
+        text
+    })
+}
+
+fn drop_equal(before: &mut Map<String, Value>, after: &mut Map<String, Value>) {
+    for name in before.keys().cloned().collect::<BTreeSet<_>>() {
+        match (before.get_mut(&name), after.get_mut(&name)) {
+            (old, new) if old == new => drop((before.remove(&name), after.remove(&name))),
+            (Some(Value::Object(old)), Some(Value::Object(new))) => drop_equal(old, new),
+            _ => {}
+        }
+    }
+}
+
+fn hide_secrets(value: &mut Value, is_secret: bool) {
+    match value {
+        // A URL may hold a login.
+        Value::String(text) if is_secret || (text.contains("://") && text.contains('@')) => {
+            *text = "…".into()
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| hide_secrets(item, is_secret)),
+        Value::Object(properties) => {
+            for (name, value) in properties.iter_mut().filter(|(name, _)| is_secret || *name != OPEN) {
+                let name = name.to_ascii_lowercase();
+                hide_secrets(value, is_secret || SECRETS.iter().any(|part| name.contains(part)));
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,105 @@
+//! What a caller can ask for, and who has it. The rules are those of Pulsar's own authorization provider.
+
+use std::fmt;
+
+use magnetar_broker_topic::is_internal_cursor;
+use magnetar_broker_topic::policies::Action;
+use magnetar_common::identity::Roles;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+
+use crate::namespace::{PolicyCache, StoreError};
+
+/// Superusers have all of them, a tenant's administrators all within the tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Permission {
+    Superuser,
+    Metrics,
+    /// Of this tenant.
+    Administer(String),
+    /// To see that it is there, and its figures: for producers and consumers.
+    Lookup(Scope),
+    Produce(Scope),
+    Consume(Scope, Subscriptions),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Every topic in it.
+    Namespace(NamespaceName),
+    Topic(TopicName),
+}
+
+/// The subscriptions that are used or changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subscriptions {
+    None,
+    Named(String),
+    All,
+}
+
+impl Permission {
+    pub(super) async fn is_of(
+        &self,
+        role: &String,
+        roles: &Roles,
+        policies: &PolicyCache,
+    ) -> Result<bool, StoreError> {
+        let (scope, actions, subscriptions): (_, &[Action], _) = match self {
+            _ if roles.superusers.contains(role) => return Ok(true),
+            Self::Superuser => return Ok(false),
+            Self::Metrics => return Ok(roles.metrics.contains(role)),
+            Self::Administer(tenant) => {
+                let tenant = policies.store().tenant(tenant).await?;
+                return Ok(tenant.is_some_and(|tenant| tenant.admin_roles.contains(role)));
+            }
+            Self::Lookup(scope) => (scope, &[Action::Produce, Action::Consume], &Subscriptions::None),
+            Self::Produce(scope) => (scope, &[Action::Produce], &Subscriptions::None),
+            Self::Consume(scope, subscriptions) => (scope, &[Action::Consume], subscriptions),
+        };
+        let (namespace, topic) = match scope {
+            Scope::Namespace(namespace) => (namespace, None),
+            Scope::Topic(topic) => (topic.namespace(), Some(topic)),
+        };
+        let grants = policies.grants(namespace).await?;
+        let may_subscribe = match subscriptions {
+            Subscriptions::None => true,
+            // Deleting the cursor of compaction deletes what was compacted.
+            Subscriptions::Named(name) => {
+                !is_internal_cursor(name) && grants.allow_subscription(role, Some(name))
+            }
+            Subscriptions::All => grants.allow_subscription(role, None),
+        };
+        let is_granted = may_subscribe && actions.iter().any(|action| grants.allow(role, *action, topic));
+        Ok(is_granted || grants.administrators.contains(role))
+    }
+}
+
+/// Completes "role R may not".
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Superuser => return write!(f, "do this; it is for superusers"),
+            Self::Metrics => return write!(f, "read metrics; name it in --metrics-roles"),
+            Self::Administer(tenant) => {
+                return write!(f, "administer tenant {tenant}; a superuser can add it to its admin roles");
+            }
+            Self::Lookup(scope) => write!(f, "use {scope}"),
+            Self::Produce(scope) => write!(f, "produce to {scope}"),
+            Self::Consume(scope, Subscriptions::None) => write!(f, "consume from {scope}"),
+            Self::Consume(scope, Subscriptions::Named(name)) => {
+                write!(f, "consume from {scope} with subscription {name:?}")
+            }
+            Self::Consume(scope, Subscriptions::All) => write!(f, "use all subscriptions of {scope}"),
+        }?;
+        write!(f, "; an administrator of the tenant can grant it")
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Namespace(namespace) => write!(f, "namespace {namespace}"),
+            Self::Topic(topic) => topic.fmt(f),
+        }
+    }
+}

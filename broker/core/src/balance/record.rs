@@ -1,0 +1,150 @@
+//! What a broker registers: where it is, and how busy. In Pulsar's JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::load::{BUNDLE_LOAD, bundle_load, rate_of};
+
+/// An address for clients of one network.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Listener {
+    /// `pulsar://host:port`
+    pub broker_service_url: Option<String>,
+    /// `pulsar+ssl://host:port`
+    pub broker_service_url_tls: Option<String>,
+    /// `http://host:port`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker_http_url: Option<String>,
+    /// `https://host:port`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker_https_url: Option<String>,
+}
+
+/// Where a broker is, and how busy: the value of its registration.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BrokerRecord {
+    /// `host:port` of the HTTP port.
+    pub broker_id: String,
+    pub web_service_url: String,
+    pub pulsar_service_url: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub web_service_url_tls: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pulsar_service_url_tls: Option<String>,
+    pub advertised_listeners: BTreeMap<String, Listener>,
+    pub persistent_topics_enabled: bool,
+    pub broker_version_string: String,
+    /// Milliseconds since 1970.
+    pub start_timestamp: u64,
+    pub last_update: u64,
+    pub load_report_type: String,
+    pub load_manager_class_name: String,
+    pub protocols: BTreeMap<String, String>,
+    pub num_topics: u64,
+    pub num_bundles: u64,
+    pub num_consumers: u64,
+    pub num_producers: u64,
+    pub msg_rate_in: f64,
+    pub msg_rate_out: f64,
+    /// Bytes per second.
+    pub msg_throughput_in: f64,
+    pub msg_throughput_out: f64,
+    /// `tenant/namespace/range` of every bundle it serves.
+    pub bundles: BTreeSet<String>,
+    /// Load by bundle, for those that have any.
+    pub last_stats: BTreeMap<String, BundleStats>,
+    #[serde(flatten)]
+    pub others: BTreeMap<String, Value>,
+}
+
+/// The load of one bundle.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BundleStats {
+    pub msg_rate_in: f64,
+    pub msg_rate_out: f64,
+    pub msg_throughput_in: f64,
+    pub msg_throughput_out: f64,
+    pub consumer_count: u64,
+    pub producer_count: u64,
+    pub topics: u64,
+}
+
+/// In a registration: all bundles of the broker, as if they were one.
+const ALL_BUNDLES: &str = "all/bundles/0x00000000_0xffffffff";
+
+impl BrokerRecord {
+    /// Counts what a bundle does as this broker's work.
+    pub fn add(&mut self, bundle: &BundleStats) {
+        self.num_consumers += bundle.consumer_count;
+        self.num_producers += bundle.producer_count;
+        self.msg_rate_in += bundle.msg_rate_in;
+        self.msg_rate_out += bundle.msg_rate_out;
+        self.msg_throughput_in += bundle.msg_throughput_in;
+        self.msg_throughput_out += bundle.msg_throughput_out;
+    }
+
+    /// One number for how much work this broker has.
+    pub fn load(&self) -> f64 {
+        let unused = self.bundles.len().saturating_sub(self.last_stats.len());
+        self.last_stats.values().map(bundle_load).sum::<f64>() + unused as f64 * BUNDLE_LOAD
+    }
+
+    /// This broker, with the load that another record of it tells.
+    pub(crate) fn with_load_of(&self, told: &BrokerRecord) -> BrokerRecord {
+        BrokerRecord {
+            broker_id: self.broker_id.clone(),
+            web_service_url: self.web_service_url.clone(),
+            pulsar_service_url: self.pulsar_service_url.clone(),
+            web_service_url_tls: self.web_service_url_tls.clone(),
+            pulsar_service_url_tls: self.pulsar_service_url_tls.clone(),
+            advertised_listeners: self.advertised_listeners.clone(),
+            ..told.clone()
+        }
+    }
+
+    /// The same broker and load without its single bundles: small, whatever it serves.
+    ///
+    /// Leaders that know only registrations (those of earlier versions) weigh the broker rightly by it. They move nothing away
+    /// from it: a bundle with all of a broker's load is never worth a move, and one with less than two topics never a split.
+    pub(crate) fn summary(&self) -> BrokerRecord {
+        let load = self.load();
+        let mut summary =
+            BrokerRecord { bundles: BTreeSet::new(), last_stats: BTreeMap::new(), ..self.clone() };
+        if load > 0.0 {
+            let all = BundleStats { msg_rate_in: rate_of(load), ..BundleStats::default() };
+            summary.bundles.insert(ALL_BUNDLES.to_owned());
+            summary.last_stats.insert(ALL_BUNDLES.to_owned(), all);
+        }
+        summary
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registration_is_as_small_with_ten_thousand_bundles_as_with_one_and_weighs_as_much() {
+        let bundles = |count: usize| {
+            let name = |number: usize| format!("tenant/namespace/{number:#010x}_0xffffffff");
+            let stats =
+                |name: String| (name, BundleStats { msg_rate_in: 1234.5, topics: 7, ..Default::default() });
+            let bundles: BTreeSet<String> = (0..count).map(name).collect();
+            // One of them is not used.
+            let last_stats = bundles.iter().skip(1).cloned().map(stats).collect();
+            BrokerRecord { broker_id: "b:1".into(), bundles, last_stats, ..BrokerRecord::default() }
+        };
+        let (one, many) = (bundles(1), bundles(10_000));
+        let size = |record: &BrokerRecord| serde_json::to_vec(&record.summary()).expect("JSON").len();
+        assert!(size(&many) < size(&one) + 100, "{} and {}", size(&many), size(&one));
+        for record in [one, many, bundles(0)] {
+            let (whole, summary) = (record.load(), record.summary().load());
+            assert!((whole - summary).abs() < 1e-6 * whole.max(1.0), "{whole} and {summary}");
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! A regular topic becomes scalable (PIP-475): it, or each of its partitions, is a sealed segment from then on. No message is copied.
+//!
+//! One write decides it: that of the first record, in which the change is pending already.
+
+use std::sync::Arc;
+
+use magnetar_broker_topic::is_internal_cursor;
+use magnetar_common::topic_name::TopicName;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::control::Control;
+use super::orders::{Order, Start, order_all};
+use crate::namespace::{LoadError, StoreError};
+use crate::scalable::{Layout, Properties, Record, Subscriptions};
+use crate::service::BrokerService;
+use crate::service::partitions::ChangeError;
+
+/// The property by which Pulsar's V5 client marks its producers and queue consumers on a regular topic.
+const MANAGED: &str = "__pulsar.v5.managed";
+
+/// Of a topic's statistics.
+#[derive(Deserialize)]
+struct Stats {
+    publishers: Vec<Client>,
+    subscriptions: std::collections::BTreeMap<String, Subscription>,
+    kafka: Option<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Subscription {
+    is_durable: bool,
+    subscription_properties: Properties,
+    consumers: Vec<Client>,
+}
+
+#[derive(Deserialize)]
+struct Client {
+    metadata: Properties,
+}
+
+pub(super) async fn migrate(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    force: bool,
+) -> Result<(), ChangeError> {
+    let (store, regular, now_ms) = (&service.store, topic.whole(), service.clock.unix_ms());
+    if store.scalable(topic).await?.is_some() {
+        return Err(StoreError::Exists(format!("scalable topic {topic}")).into());
+    }
+    let partitioned = store.partitions(&regular).await?.filter(|record| !record.deleted);
+    if partitioned.is_none() && !store.topic_exists(&regular).await? {
+        return Err(LoadError::NotFound(regular).into());
+    }
+    let partitioned = partitioned.unwrap_or_default();
+    let layout = Layout::of_regular(partitioned.partitions, now_ms);
+    let change = layout.migration().map_err(StoreError::Invalid)?;
+    store.check_room(topic.namespace(), change.children.len() as u32).await?;
+    // Partitions that were never used cannot be created by their first use once the partitioned topic is gone.
+    let open = Order::Open { subscriptions: Subscriptions::new(), start: Start::Earliest, writable: false };
+    order_all::<()>(service, layout.names(topic), &open).await?;
+    let stats: Vec<Stats> = order_all(service, layout.names(topic), &Order::Stats).await?;
+    if stats.iter().any(|stats| stats.kafka.is_some()) {
+        return Err(StoreError::Invalid(format!(
+            "Kafka's clients use {regular}, and cannot use a scalable topic"
+        ))
+        .into());
+    }
+    let classic = stats.iter().map(|stats| classic_clients(service, topic, stats)).sum::<usize>();
+    if classic > 0 && !force {
+        let reason = format!(
+            "{regular} has {classic} producers or consumers that cannot follow it; move them to the V5 client, or use --force"
+        );
+        return Err(StoreError::Invalid(reason).into());
+    }
+    let mut record = Record::new(layout, partitioned.properties.unwrap_or_default(), now_ms);
+    let subscriptions = stats.into_iter().flat_map(|stats| stats.subscriptions);
+    let durable = subscriptions.filter(|(name, stats)| stats.is_durable && !is_internal_cursor(name));
+    record.subscriptions = durable.map(|(name, stats)| (name, stats.subscription_properties)).collect();
+    record.pending = Some(change);
+    store.create_scalable(topic, &record).await?;
+    Control::take(service, topic).await.map(drop)
+}
+
+/// Stream consumers bear no mark, but are members of a group here. Readers cannot be told apart.
+fn classic_clients(service: &Arc<BrokerService>, topic: &TopicName, stats: &Stats) -> usize {
+    let subscriptions = stats.subscriptions.iter();
+    let unknown =
+        subscriptions.filter(|(name, of)| of.is_durable && !service.scalable.groups.streams(topic, name));
+    let clients = unknown.flat_map(|(_, subscription)| &subscription.consumers).chain(&stats.publishers);
+    clients.filter(|client| !client.metadata.contains_key(MANAGED)).count()
+}

@@ -1,0 +1,245 @@
+//! What a controller has done to a segment, by the broker that serves it. Every order may be given again.
+
+use std::future::ready;
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_topic::policies::Traffic;
+use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError, is_internal_cursor};
+use magnetar_common::topic_name::TopicName;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::namespace::{LoadError, Purpose};
+use crate::scalable::{Progress, Subscriptions};
+use crate::service::BrokerService;
+use crate::service::partitions::{ChangeError, TOPICS_AT_A_TIME};
+
+/// For how long [`Order::Progress`] waits: well below what a broker waits for another.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The pause between two looks at whether a segment is drained is a tenth of the time waited, within these.
+const LOOK_AFTER: Duration = Duration::from_millis(3);
+const LOOK_AFTER_MAX: Duration = Duration::from_millis(100);
+
+/// Tries, and the pause between them, while a bundle changes hands.
+const TRIES: usize = 3;
+const TRY_AFTER: Duration = Duration::from_millis(50);
+
+/// Where a new subscription begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    Earliest,
+    Latest,
+}
+
+/// With what each is answered, if with anything.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Order {
+    /// Creates the segment and the subscriptions that it lacks. `writable`: with a ledger for its first producer.
+    Open {
+        subscriptions: Subscriptions,
+        start: Start,
+        writable: bool,
+    },
+    /// It takes no more messages. Its durable [`Subscriptions`].
+    Seal,
+    /// [`Traffic`]; none while it is not in memory.
+    Traffic,
+    /// Whether producers or consumers are connected.
+    IsUsed,
+    /// The subscription's [`Progress`] with the sealed segment. With `silence` the answer waits for some time, until the segment
+    /// is drained or its consumer has been silent for so long.
+    Progress {
+        subscription: String,
+        silence: Option<Duration>,
+    },
+    /// Whether nobody needs it any more.
+    Spent,
+    /// As the REST shows them; `null` if it was never used.
+    Stats,
+    Unsubscribe {
+        subscription: String,
+        force: bool,
+    },
+    Seek {
+        subscription: String,
+        unix_ms: u64,
+    },
+    /// `None`: of every subscription.
+    SkipAll {
+        subscription: Option<String>,
+    },
+    /// Its policies and schemas stay: they are the whole topic's.
+    Delete,
+}
+
+/// Has the segment's broker carry the order out.
+pub async fn order<T: DeserializeOwned>(
+    service: &BrokerService,
+    segment: &TopicName,
+    order: &Order,
+) -> Result<T, ChangeError> {
+    let answer = at_owner(service, segment, "orders", order, || carry_out(service, segment, order)).await?;
+    Ok(serde_json::from_value(answer)?)
+}
+
+/// The same for several, with the answers in their order.
+pub async fn order_all<T: DeserializeOwned>(
+    service: &BrokerService,
+    segments: Vec<TopicName>,
+    what: &Order,
+) -> Result<Vec<T>, ChangeError> {
+    let one = |segment: TopicName| async move { order(service, &segment, what).await };
+    stream::iter(segments).map(one).buffered(TOPICS_AT_A_TIME).try_collect().await
+}
+
+/// Runs `here` if this broker owns the topic; else the owner does the same for `body`, which it gets at `path`.
+pub(super) async fn at_owner<F: Future<Output = Result<Value, ChangeError>>>(
+    service: &BrokerService,
+    topic: &TopicName,
+    path: &str,
+    body: &impl Serialize,
+    here: impl Fn() -> F,
+) -> Result<Value, ChangeError> {
+    let once = || async {
+        let owner = service.serving(topic).await.ok_or_else(|| LoadError::NotServed(topic.clone()))?;
+        if service.ownership.is_owned(topic) {
+            return here().await;
+        }
+        let (path, body) = (format!("/admin/v2/scalable/{path}"), json!([topic.as_str(), body]).to_string());
+        match service.call_broker(&owner, Method::POST, &path, body).await? {
+            answer if answer.is_success() => Ok(serde_json::from_slice(&answer.body)?),
+            answer => Err(ChangeError::Refused(answer)),
+        }
+    };
+    for _ in 1..TRIES {
+        match once().await {
+            Err(error) if error.has_moved() => service.clock.sleep(TRY_AFTER).await,
+            outcome => return outcome,
+        }
+    }
+    once().await
+}
+
+/// For a segment that this broker serves.
+pub async fn carry_out(
+    service: &BrokerService,
+    segment: &TopicName,
+    order: &Order,
+) -> Result<Value, ChangeError> {
+    let topics = &service.topics;
+    if !service.ownership.is_owned(segment) {
+        return Err(LoadError::NotServed(segment.clone()).into());
+    }
+    let stored = |purpose| topics.load_stored(segment, purpose);
+    Ok(match order {
+        Order::Open { subscriptions, start, writable } => {
+            let purpose = if *writable { Purpose::Publish } else { Purpose::Read };
+            json!(
+                open(&topics.load_segment(segment, purpose).await?, subscriptions, *start, *writable).await?
+            )
+        }
+        Order::Seal => json!(seal(&topics.load_segment(segment, Purpose::Read).await?).await?),
+        Order::Traffic => match topics.get(segment) {
+            Some(handle) => json!(handle.traffic().await?.0),
+            None => json!(Traffic::default()),
+        },
+        Order::IsUsed => match topics.get(segment) {
+            Some(handle) => {
+                json!(handle.gauges().await.map(|gauges| gauges.producers + gauges.consumers > 0)?)
+            }
+            None => json!(false),
+        },
+        Order::Progress { subscription, silence } => match stored(Purpose::Read).await? {
+            Some(handle) => json!(progress(service, &handle, subscription, *silence).await?),
+            None => json!(Progress::Drained),
+        },
+        Order::Spent => match stored(Purpose::Tidy).await? {
+            Some(handle) => json!(handle.is_spent().await?),
+            None => json!(true),
+        },
+        Order::Stats => match stored(Purpose::Read).await? {
+            Some(handle) => json!(handle.stats().await?),
+            None => Value::Null,
+        },
+        Order::Unsubscribe { .. } | Order::Seek { .. } | Order::SkipAll { .. } => {
+            match stored(Purpose::Read).await? {
+                Some(handle) => json!(change_subscription(&handle, order).await?),
+                None => Value::Null,
+            }
+        }
+        Order::Delete => match topics.delete(segment, true, ready(())).await {
+            Ok(()) | Err(LoadError::NotFound(_)) => Value::Null,
+            Err(error) => return Err(error.into()),
+        },
+    })
+}
+
+async fn open(
+    handle: &Handle,
+    subscriptions: &Subscriptions,
+    start: Start,
+    writable: bool,
+) -> Result<(), TopicError> {
+    for (name, properties) in subscriptions {
+        let start = if start == Start::Earliest { StartPosition::Earliest } else { StartPosition::Latest };
+        match handle.create_subscription(name, start, properties.clone()).await {
+            Ok(()) | Err(TopicError::Exists(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if writable { handle.prepare().await } else { Ok(()) }
+}
+
+async fn seal(handle: &Handle) -> Result<Subscriptions, TopicError> {
+    handle.seal().await?;
+    let all = handle.stats().await?.subscriptions.into_iter();
+    let durable = all.filter(|(name, stats)| stats.is_durable && !is_internal_cursor(name));
+    Ok(durable.map(|(name, stats)| (name, stats.subscription_properties)).collect())
+}
+
+/// The messages of the segment's children wait for this, mostly for milliseconds.
+async fn progress(
+    service: &BrokerService,
+    handle: &Handle,
+    subscription: &str,
+    silence: Option<Duration>,
+) -> Result<Progress, TopicError> {
+    let began = service.clock.now();
+    loop {
+        if handle.is_drained(subscription).await? {
+            return Ok(Progress::Drained);
+        }
+        let waited = service.clock.now().saturating_sub(began);
+        if silence.is_none() || waited >= DRAIN_PATIENCE {
+            return Ok(Progress::Unread);
+        }
+        if handle.silent_for(subscription).await? >= silence {
+            return Ok(Progress::Silent);
+        }
+        service.clock.sleep((waited / 10).clamp(LOOK_AFTER, LOOK_AFTER_MAX)).await;
+    }
+}
+
+/// A segment without the subscription is as wanted.
+async fn change_subscription(handle: &Handle, order: &Order) -> Result<(), TopicError> {
+    let changed = match order {
+        Order::Unsubscribe { subscription, force } => handle.delete_subscription(subscription, *force).await,
+        Order::Seek { subscription, unix_ms } => {
+            handle.reset_cursor(subscription, SeekTarget::PublishTime(*unix_ms)).await
+        }
+        Order::SkipAll { subscription: Some(name) } => handle.skip_all(name).await,
+        _ => {
+            for name in handle.subscriptions().await? {
+                handle.skip_all(&name).await?;
+            }
+            Ok(())
+        }
+    };
+    changed.or_else(
+        |error| if matches!(error, TopicError::SubscriptionNotFound(_)) { Ok(()) } else { Err(error) },
+    )
+}

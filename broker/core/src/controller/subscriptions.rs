@@ -1,0 +1,80 @@
+//! A subscription is of the whole topic: a consumer that is still reading a parent must find all that its children took meanwhile.
+
+use magnetar_broker_topic::{TopicError, is_internal_cursor};
+
+use super::control::Control;
+use super::orders::{Order, Start};
+use crate::namespace::StoreError;
+use crate::scalable::{Properties, Subscriptions};
+use crate::service::partitions::ChangeError;
+
+impl Control<'_> {
+    /// The record lists it only once every segment has it.
+    pub(super) async fn subscribe(
+        &mut self,
+        name: String,
+        start: Start,
+        properties: Properties,
+    ) -> Result<(), ChangeError> {
+        if self.record.subscriptions.contains_key(&name) {
+            return Ok(());
+        }
+        if is_internal_cursor(&name) {
+            return Err(StoreError::Invalid(format!(
+                "the name '{name}' belongs to the broker; choose another one"
+            ))
+            .into());
+        }
+        self.record.subscriptions.insert(name.clone(), properties.clone());
+        self.record.check_size().map_err(StoreError::Invalid)?;
+        let subscriptions = Subscriptions::from([(name, properties)]);
+        self.order_all::<()>(Order::Open { subscriptions, start, writable: false }).await?;
+        Ok(self.write().await?)
+    }
+
+    /// Also what a creation that failed has left of one.
+    pub(super) async fn unsubscribe(&mut self, name: String, force: bool) -> Result<(), ChangeError> {
+        // Before any segment loses its cursor.
+        if !force && self.is_consumed(&name).await? {
+            let reason = format!("subscription '{name}' has consumers connected; close them, or use --force");
+            return Err(TopicError::InUse(reason).into());
+        }
+        // First: a consumer that comes back then waits for this turn, and creates it anew everywhere.
+        let was_listed = self.record.subscriptions.remove(&name).is_some();
+        self.write().await?;
+        self.order_all::<()>(Order::Unsubscribe { subscription: name.clone(), force: true }).await?;
+        self.service.scalable.groups.forget_progress(self.topic, &name);
+        if was_listed { Ok(()) } else { Err(TopicError::SubscriptionNotFound(name).into()) }
+    }
+
+    async fn is_consumed(&self, name: &str) -> Result<bool, ChangeError> {
+        let stats: Vec<serde_json::Value> = self.order_all(Order::Stats).await?;
+        Ok(stats.iter().any(|stats| stats["subscriptions"][name]["consumers"].get(0).is_some()))
+    }
+
+    pub(super) async fn seek(&self, name: String, unix_ms: u64) -> Result<(), ChangeError> {
+        self.check_listed(&name)?;
+        let has_parents = self.record.layout.segments.iter().any(|segment| !segment.is_active());
+        if has_parents && self.service.scalable.groups.streams(self.topic, &name) {
+            let reason =
+                format!("the stream consumers of '{name}' would get keys out of order; close them first");
+            return Err(TopicError::InUse(reason).into());
+        }
+        self.order_all::<()>(Order::Seek { subscription: name.clone(), unix_ms }).await?;
+        // One may have come meanwhile.
+        self.service.scalable.groups.forget_progress(self.topic, &name);
+        Ok(())
+    }
+
+    pub(super) async fn skip_all(&self, name: Option<String>) -> Result<(), ChangeError> {
+        name.as_deref().map_or(Ok(()), |name| self.check_listed(name))?;
+        self.order_all::<()>(Order::SkipAll { subscription: name }).await.map(drop)
+    }
+
+    fn check_listed(&self, name: &str) -> Result<(), TopicError> {
+        match self.record.subscriptions.contains_key(name) {
+            true => Ok(()),
+            false => Err(TopicError::SubscriptionNotFound(name.to_owned())),
+        }
+    }
+}

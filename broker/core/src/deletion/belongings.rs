@@ -1,0 +1,156 @@
+//! The one list of what topics, namespaces and tenants own besides their logs, subscriptions and own records.
+//!
+//! A feature that stores anything under the name of a topic, a namespace or a tenant adds a variant to [`Belonging`]. The
+//! compiler then asks what happens to it in each kind of deletion, and a test fails for a metadata key that is in no list.
+
+use std::sync::Arc;
+
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, Op};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+
+use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key};
+use crate::protocol::Deleted;
+use crate::service::BrokerService;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Belonging {
+    /// Consumer groups that a protocol stores itself, and their committed offsets.
+    Groups,
+    /// Permissions on single topics.
+    Grants,
+    Schemas,
+    /// Policies of single topics, which include Kafka's settings and topic id.
+    TopicPolicies,
+    /// The records that hold partition counts.
+    PartitionedTopics,
+    /// The load that operators expect of a namespace's bundles.
+    ResourceQuotas,
+    /// The resource group that holds a tenant's limits.
+    TenantLimits,
+}
+
+impl Belonging {
+    pub(super) const ALL: [Belonging; 7] = [
+        Belonging::Groups,
+        Belonging::Grants,
+        Belonging::Schemas,
+        Belonging::TopicPolicies,
+        Belonging::PartitionedTopics,
+        Belonging::ResourceQuotas,
+        Belonging::TenantLimits,
+    ];
+
+    /// Returns the key below which the records lie as `<tenant>/<namespace>/…`, if they are stored that way.
+    pub(super) fn root(self) -> Option<&'static str> {
+        match self {
+            Belonging::Schemas => Some(SCHEMAS),
+            Belonging::TopicPolicies => Some(TOPIC_POLICIES),
+            Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
+            Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
+            Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
+        }
+    }
+}
+
+impl BrokerService {
+    /// Deletes everything that the target owns. `fence` is a check that holds until the target can exist again.
+    pub(crate) async fn remove_belongings(
+        self: &Arc<Self>,
+        target: &Target,
+        mode: Mode,
+        fence: &Op,
+    ) -> Result<(), StoreError> {
+        for belonging in Belonging::ALL {
+            match target {
+                Target::Topic(topic) => self.remove_of_topic(belonging, topic, mode, fence).await?,
+                Target::Namespace(namespace) => self.remove_of_namespace(belonging, namespace, fence).await?,
+                Target::Tenant(tenant) => self.remove_of_tenant(belonging, tenant, fence).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Prepares the creation of a namespace: deletes what an earlier one of that name left behind. Older releases left
+    /// bundles, policies, schemas and groups, and a request that was under way during a deletion can leave a record too.
+    pub async fn remove_leftovers(self: &Arc<Self>, namespace: &NamespaceName) -> Result<(), StoreError> {
+        let target = Target::Namespace(namespace.clone());
+        if self.store.namespace(namespace).await?.is_some() {
+            return Err(StoreError::Exists(target.to_string()));
+        }
+        let is_missing = Op::Check { key: target.record_key(), expect: Expect::Missing };
+        self.store.remove(&layout::local_policies(namespace), &is_missing).await?;
+        self.remove_belongings(&target, Mode::Forced, &is_missing).await
+    }
+
+    async fn remove_of_topic(
+        self: &Arc<Self>,
+        belonging: Belonging,
+        topic: &TopicName,
+        mode: Mode,
+        fence: &Op,
+    ) -> Result<(), StoreError> {
+        match belonging {
+            Belonging::Groups if topic.domain() == Domain::NonPersistent => Ok(()),
+            Belonging::Groups => {
+                self.store.check(fence).await?;
+                self.forget_groups(Deleted::Topic(topic)).await
+            }
+            Belonging::Grants if mode == Mode::Inactive => Ok(()),
+            Belonging::Grants => self.store.remove_grants(topic, fence).await,
+            // A partition shares these with the rest of its topic.
+            Belonging::Schemas | Belonging::TopicPolicies if topic.partition().is_some() => Ok(()),
+            // The persistent topic of the same name shares the schemas, and its stored messages need them.
+            Belonging::Schemas if topic.domain() == Domain::NonPersistent => Ok(()),
+            Belonging::Schemas => self.store.remove_below(&schemas_key(topic), fence).await,
+            Belonging::TopicPolicies => self.store.remove(&topic_policies_key(topic), fence).await,
+            // This record is removed together with the mark.
+            Belonging::PartitionedTopics => Ok(()),
+            Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
+        }
+    }
+
+    async fn remove_of_namespace(
+        self: &Arc<Self>,
+        belonging: Belonging,
+        namespace: &NamespaceName,
+        fence: &Op,
+    ) -> Result<(), StoreError> {
+        match belonging {
+            Belonging::Groups => {
+                self.store.check(fence).await?;
+                self.forget_groups(Deleted::Namespace(namespace)).await
+            }
+            Belonging::Schemas
+            | Belonging::TopicPolicies
+            | Belonging::PartitionedTopics
+            | Belonging::ResourceQuotas => self.remove_records(belonging, namespace.as_str(), fence).await,
+            // Grants are part of the namespace's record.
+            Belonging::Grants | Belonging::TenantLimits => Ok(()),
+        }
+    }
+
+    /// The tenant's namespaces are gone by now. Records under its name are leftovers of namespaces that were deleted earlier.
+    async fn remove_of_tenant(
+        &self,
+        belonging: Belonging,
+        tenant: &str,
+        fence: &Op,
+    ) -> Result<(), StoreError> {
+        match belonging {
+            Belonging::TenantLimits => {
+                self.store.remove(&layout::resource_group(&format!("tenant:{tenant}")), fence).await
+            }
+            Belonging::Schemas
+            | Belonging::TopicPolicies
+            | Belonging::PartitionedTopics
+            | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,
+            Belonging::Groups | Belonging::Grants => Ok(()),
+        }
+    }
+
+    async fn remove_records(&self, belonging: Belonging, owner: &str, fence: &Op) -> Result<(), StoreError> {
+        let root = belonging.root().expect("the caller names a kind of record that has a root");
+        self.store.remove_below(&format!("{root}/{owner}"), fence).await
+    }
+}

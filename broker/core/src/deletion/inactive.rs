@@ -1,0 +1,68 @@
+//! Deletes topics that no client has used for as long as their policies allow.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_message::schemas::is_of_bytes;
+use magnetar_broker_topic::policies::Keeps;
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::namespace::{LoadError, Mode, Target, is_heartbeat, topic_list};
+use crate::service::BrokerService;
+
+static UNDELETED: Trouble = Trouble::new("delete topics that nobody uses");
+
+impl BrokerService {
+    /// Deletes a topic if its policies say so; false if not. `before`: for how long it had not been used when it was loaded.
+    pub(crate) async fn delete_if_inactive(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        before: Duration,
+    ) -> Result<bool, LoadError> {
+        // Brokers delete their own topics themselves.
+        if is_heartbeat(topic) || topic_list::is_system(topic) {
+            return Ok(false);
+        }
+        // Its controller deletes a segment, also one that was a regular topic.
+        if self.store.scalable(topic).await?.is_some() {
+            return Ok(false);
+        }
+        // One that goes only if it holds nothing: a schema was given to it to be kept.
+        let rule = self.policies.of(topic).await?.inactive;
+        if rule.is_some_and(|rule| rule.keeps == Keeps::Anything)
+            && self.schemas.latest(topic).await?.is_some_and(|(_, record)| !is_of_bytes(&record.schema))
+        {
+            return Ok(false);
+        }
+        let target = Target::Topic(topic.clone());
+        let mut deleting = self.topics.begin_deletion(topic).await?;
+        if !deleting.delete_if_inactive(before, Some(target.new_mark(Mode::Inactive))).await? {
+            return Ok(false);
+        }
+        self.finish_topic(&target).await?;
+        tracing::info!(%topic, "nobody has used this topic for as long as its policies say: deleted it");
+        Ok(true)
+    }
+}
+
+/// Deletes the topics that report themselves as inactive. Runs until `stop` is given.
+pub async fn delete_unused(
+    service: Arc<BrokerService>,
+    stop: Signal,
+    mut unused: UnboundedReceiver<Arc<str>>,
+) {
+    loop {
+        let name = tokio::select! {
+            () = stop.given() => return,
+            name = unused.recv() => name,
+        };
+        let Some(name) = name else { return };
+        let Ok(topic) = name.parse::<TopicName>() else { continue };
+        if let Err(error) = service.delete_if_inactive(&topic, Duration::ZERO).await {
+            UNDELETED.failed(service.clock.now(), topic.as_str(), &error);
+        }
+    }
+}

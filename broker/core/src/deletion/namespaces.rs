@@ -1,0 +1,66 @@
+//! Empties a marked namespace or tenant.
+
+use std::sync::Arc;
+
+use magnetar_common::topic_name::{Form, NamespaceName};
+
+use crate::controller;
+use crate::controller::{Order, Request};
+use crate::namespace::{Mark, Mode, StoreError, Target};
+use crate::service::BrokerService;
+use crate::service::partitions::ChangeError;
+
+impl BrokerService {
+    pub(super) async fn delete_namespaces_of(
+        self: &Arc<Self>,
+        tenant: &str,
+        mark: &Mark,
+    ) -> Result<(), ChangeError> {
+        // All namespaces are marked first, so that none accepts new use while the others are deleted.
+        let mut marks = Vec::new();
+        for namespace in self.store.namespaces(tenant).await? {
+            match self.store.mark(&Target::Namespace(namespace), Mode::Forced, Some(mark.fence())).await {
+                Ok(marked) => marks.push(marked),
+                Err(StoreError::NotFound(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        for marked in marks {
+            self.carry_out(marked).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes all logs of the namespace and closes its non-persistent topics.
+    pub(super) async fn delete_topics_of(
+        self: &Arc<Self>,
+        namespace: &NamespaceName,
+        mark: &Mark,
+    ) -> Result<(), ChangeError> {
+        for topic in self.store.scalable_topics(namespace).await? {
+            self.check_unfinished(mark).await?;
+            match controller::request(self, &topic, Request::Delete { force: true }).await {
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => {}
+            }
+        }
+        let stored = self.store.stored_topics(namespace).await?;
+        let (segments, mut topics): (Vec<_>, Vec<_>) =
+            stored.into_iter().partition(|name| name.form() == Form::Segment);
+        // These segments were created by a controller that had already been replaced, so no record listed them.
+        for segment in segments {
+            self.check_unfinished(mark).await?;
+            controller::order::<()>(self, &segment, &Order::Delete).await?;
+        }
+        topics.extend(self.non_persistent_topics(namespace).await?);
+        self.delete_marked_logs(topics).await
+    }
+
+    /// A scalable topic's controller does not check the namespace's mark, so it is checked here before each request.
+    async fn check_unfinished(&self, mark: &Mark) -> Result<(), StoreError> {
+        if self.store.is_finished(mark).await? {
+            return Err(StoreError::NotFound(mark.target.to_string()));
+        }
+        Ok(())
+    }
+}

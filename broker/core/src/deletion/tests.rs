@@ -1,0 +1,552 @@
+//! Deletion over real topics and bookies in the process, with a broker that stalls at each of its metadata writes in turn.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use magnetar_broker_message::schemas::Strategy;
+use magnetar_broker_topic::policies::GRANTS;
+use magnetar_broker_topic::testing::{Peer, World};
+use magnetar_broker_topic::{CompactionState, StartPosition, TopicError};
+use magnetar_common::layout;
+use magnetar_common::metadata::{
+    Lease, MetadataError, MetadataStore, Op, SharedMetadata, Value, Version, Watch,
+};
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_proto::pulsar::api;
+use regex::Regex;
+use serde_json::json;
+
+use super::belongings::Belonging;
+use super::resume::{Seen, round};
+use crate::config::BrokerConfig;
+use crate::controller;
+use crate::namespace::{
+    AutoTopicCreation, ClusterData, LoadError, Mode, Owner, PartitionedTopicMetadata, Policies, StoreError,
+    Target, TenantInfo, bootstrap,
+};
+use crate::service::BrokerService;
+use crate::service::loader::Loader;
+use crate::service::partitions::ChangeError;
+
+type Answer<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
+
+/// A store that lets some transactions pass and holds all later ones until `resume` is given. To other brokers this looks
+/// like a crash, and afterwards like a process that wakes up from a long pause.
+struct Stalling {
+    store: SharedMetadata,
+    passing: AtomicUsize,
+    stalled: Signal,
+    resume: Signal,
+}
+
+impl MetadataStore for Stalling {
+    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Value>> {
+        self.store.get(key)
+    }
+
+    fn children<'a>(&'a self, key: &'a str) -> Answer<'a, Vec<String>> {
+        self.store.children(key)
+    }
+
+    fn scan<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> Answer<'a, Vec<(String, Value)>> {
+        self.store.scan(prefix, after, limit)
+    }
+
+    fn transact(&self, ops: Vec<Op>) -> Answer<'_, Vec<Option<Version>>> {
+        Box::pin(async move {
+            if self
+                .passing
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1))
+                .is_err()
+            {
+                self.stalled.give();
+                self.resume.given().await;
+            }
+            self.store.transact(ops).await
+        })
+    }
+
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> Answer<'a, u64> {
+        self.store.next_sequence(parent)
+    }
+
+    fn watch(&self, prefix: &str) -> Watch {
+        self.store.watch(prefix)
+    }
+
+    fn grant_lease(&self, ttl: Duration) -> Answer<'_, Lease> {
+        self.store.grant_lease(ttl)
+    }
+}
+
+async fn world() -> World {
+    let world = World::start().await;
+    bootstrap(&world.env.managed_ledgers.metadata, "standalone", &ClusterData::default(), 4).await.unwrap();
+    world
+}
+
+fn broker_over(world: &World, metadata: SharedMetadata) -> Arc<BrokerService> {
+    let mut env = world.env.clone();
+    env.managed_ledgers.metadata = Arc::clone(&metadata);
+    let environment = env.environment.clone();
+    let loader = Arc::new(Loader(env));
+    Arc::new(BrokerService::alone(BrokerConfig::default(), metadata, environment, Owner::default(), loader))
+}
+
+fn broker(world: &World) -> Arc<BrokerService> {
+    broker_over(world, Arc::clone(&world.env.managed_ledgers.metadata))
+}
+
+fn stalling_broker(world: &World, passing: usize) -> (Arc<BrokerService>, Arc<Stalling>) {
+    let store = Arc::clone(&world.env.managed_ledgers.metadata);
+    let stalling =
+        Arc::new(Stalling { store, passing: passing.into(), stalled: Signal::new(), resume: Signal::new() });
+    (broker_over(world, Arc::clone(&stalling) as SharedMetadata), stalling)
+}
+
+fn name(text: &str) -> TopicName {
+    text.parse().unwrap()
+}
+
+async fn keys(broker: &BrokerService) -> BTreeSet<String> {
+    let all = broker.metadata.scan("/", None, 100_000).await.unwrap();
+    all.into_iter()
+        .map(|(key, _)| key)
+        .filter(|key| !key.starts_with("/counters") && !key.contains("idgen"))
+        .collect()
+}
+
+async fn create_namespace(broker: &Arc<BrokerService>, namespace: &NamespaceName) {
+    match broker.store.create_tenant(namespace.tenant(), &TenantInfo::default()).await {
+        Ok(()) | Err(StoreError::Exists(_)) => {}
+        Err(error) => panic!("{error}"),
+    }
+    broker.remove_leftovers(namespace).await.unwrap();
+    broker.store.create_namespace(namespace, &Policies::default()).await.unwrap();
+}
+
+async fn create_partitioned(
+    broker: &BrokerService,
+    topic: &TopicName,
+    partitions: u32,
+) -> Result<(), StoreError> {
+    let record = PartitionedTopicMetadata { partitions, ..Default::default() };
+    broker.store.create_partitioned(topic, &record, partitions).await
+}
+
+async fn set_policy_and_schema(broker: &BrokerService, topic: &TopicName) {
+    let set = |own: &mut serde_json::Map<_, _>| drop(own.insert("max_producers_per_topic".into(), json!(5)));
+    broker.store.update_topic_policies(topic, set).await.unwrap();
+    let schema = api::Schema { r#type: api::schema::Type::String as i32, ..Default::default() };
+    broker.schemas.add(topic, &schema, Strategy::default()).await.unwrap();
+}
+
+async fn has_policy_and_schema(broker: &BrokerService, topic: &TopicName) -> [bool; 2] {
+    let policies = broker.store.topic_policies(topic).await.unwrap();
+    [policies.is_some(), broker.schemas.latest(topic).await.unwrap().is_some()]
+}
+
+/// Creates a topic with a policy and a schema. Each of its logs is compacted and has one message that a subscription waits for.
+async fn fill(broker: &BrokerService, topic: &TopicName, partitions: u32) {
+    if partitions > 0 {
+        create_partitioned(broker, topic, partitions).await.unwrap();
+    }
+    set_policy_and_schema(broker, topic).await;
+    for log in logs(topic, partitions) {
+        let handle = broker.topics.get_or_load(&log, true).await.unwrap();
+        handle.create_subscription("s", StartPosition::Latest, Default::default()).await.unwrap();
+        Peer::producing(&handle).await.send_all(["m"]).await;
+        handle.compact().await.unwrap();
+        while handle.compaction_status().await.unwrap().status == CompactionState::Running {
+            tokio::task::yield_now().await;
+        }
+        broker.topics.unload(&log).await.unwrap();
+    }
+}
+
+fn logs(topic: &TopicName, partitions: u32) -> Vec<TopicName> {
+    match partitions {
+        0 => vec![topic.clone()],
+        _ => (0..partitions).map(|number| topic.with_partition(number)).collect(),
+    }
+}
+
+async fn assert_whole(broker: &BrokerService, topic: &TopicName, partitions: u32, case: &str) {
+    assert_eq!(has_policy_and_schema(broker, topic).await, [true, true], "{case}");
+    for log in logs(topic, partitions) {
+        let handle =
+            broker.topics.get_or_load(&log, false).await.unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(handle.stats().await.unwrap().subscriptions["s"].msg_backlog, 1, "{case}");
+    }
+}
+
+async fn resume(broker: &Arc<BrokerService>) {
+    round(broker, &round(broker, &Seen::new()).await).await;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Plain,
+    Partitioned,
+    Namespace,
+    Tenant,
+}
+
+async fn delete(broker: Arc<BrokerService>, kind: Kind, topic: TopicName) -> Result<(), ChangeError> {
+    match kind {
+        Kind::Plain => Ok(broker.delete_topic(&topic, false).await?),
+        Kind::Partitioned => broker.delete_partitioned(&topic, false).await,
+        Kind::Namespace => broker.delete(&Target::Namespace(topic.namespace().clone()), true).await,
+        Kind::Tenant => broker.delete(&Target::Tenant(topic.namespace().tenant().into()), true).await,
+    }
+}
+
+/// Stalls a deletion at each of its writes in turn. Another broker must either find the topic whole, or refuse its use and
+/// then leave no key behind. A topic of the same name is created next, and the stalled broker must not harm it when it wakes up.
+async fn interrupt_at_every_write(kind: Kind) {
+    let world = world().await;
+    let partitions = if kind == Kind::Plain { 0 } else { 2 };
+    let removes_namespace = matches!(kind, Kind::Namespace | Kind::Tenant);
+    let mut resumed = 0;
+    for passing in 0.. {
+        let case = format!("{kind:?}, stalled after {passing} writes");
+        let topic = name(&format!("t{passing}/n/orders"));
+        let other = broker(&world);
+        let mut before = keys(&other).await;
+        create_namespace(&other, topic.namespace()).await;
+        match kind {
+            Kind::Plain | Kind::Partitioned => before = keys(&other).await,
+            Kind::Namespace => drop(before.insert(layout::tenant(topic.namespace().tenant()))),
+            Kind::Tenant => {}
+        }
+        fill(&other, &topic, partitions).await;
+
+        let (stalling, store) = stalling_broker(&world, passing);
+        let mut deletion = tokio::spawn(delete(stalling, kind, topic.clone()));
+        tokio::select! {
+            () = store.stalled.given() => {}
+            outcome = &mut deletion => {
+                outcome.unwrap().unwrap();
+                assert_eq!(keys(&other).await, before, "{case}");
+                break;
+            }
+        }
+        if other.store.marked().await.unwrap().is_empty() {
+            deletion.abort();
+            assert_whole(&other, &topic, partitions, &case).await;
+            continue;
+        }
+        // The topics of a marked tenant are in service until their namespace is marked.
+        if kind != Kind::Tenant {
+            assert!(other.topics.get_or_load(&logs(&topic, partitions)[0], true).await.is_err(), "{case}");
+        }
+        resume(&other).await;
+        resumed += 1;
+        assert_eq!(keys(&other).await, before, "{case}");
+
+        if removes_namespace {
+            create_namespace(&other, topic.namespace()).await;
+        }
+        fill(&other, &topic, partitions).await;
+        store.resume.give();
+        let _ = deletion.await.unwrap();
+        assert_whole(&other, &topic, partitions, &case).await;
+    }
+    assert!(resumed >= 4, "only {resumed} deletions were interrupted after their mark");
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_topic_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Plain).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_partitioned_topic_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Partitioned).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_namespace_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Namespace).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_tenant_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Tenant).await;
+}
+
+#[tokio::test]
+async fn a_first_use_that_began_before_a_deletion_creates_nothing_after_it() {
+    let world = world().await;
+    let deleter = broker(&world);
+    let cases = [
+        ("a/n/plain", Kind::Namespace),
+        ("non-persistent://b/n/plain", Kind::Namespace),
+        ("c/n/p-partition-1", Kind::Partitioned),
+        ("non-persistent://d/n/p-partition-1", Kind::Partitioned),
+    ];
+    for (topic, kind) in cases.map(|(topic, kind)| (name(topic), kind)) {
+        create_namespace(&deleter, topic.namespace()).await;
+        if kind == Kind::Partitioned {
+            create_partitioned(&deleter, &topic.whole(), 2).await.unwrap();
+        }
+        let (slow, store) = stalling_broker(&world, 0);
+        let delete_meanwhile = async {
+            store.stalled.given().await;
+            delete(Arc::clone(&deleter), kind, topic.whole()).await.unwrap();
+            let left = keys(&deleter).await;
+            store.resume.give();
+            left
+        };
+        let (loaded, left) = tokio::join!(slow.topics.get_or_load(&topic, true), delete_meanwhile);
+        assert!(matches!(loaded, Err(LoadError::NotFound(_) | LoadError::UnknownNamespace(_))), "{topic}");
+        assert_eq!(keys(&deleter).await, left, "{topic}");
+    }
+}
+
+#[tokio::test]
+async fn a_former_owner_cannot_mark_a_topic_that_another_broker_has_taken_over() {
+    let world = world().await;
+    let (topic, next_owner) = (name("t"), broker(&world));
+    fill(&next_owner, &topic, 0).await;
+    let (former_owner, store) = stalling_broker(&world, usize::MAX);
+    former_owner.topics.get_or_load(&topic, false).await.unwrap();
+    store.passing.store(0, Ordering::Release);
+    let take_over = async {
+        store.stalled.given().await;
+        next_owner.topics.get_or_load(&topic, false).await.unwrap();
+        store.resume.give();
+    };
+    let (deleted, ()) = tokio::join!(former_owner.delete_topic(&topic, false), take_over);
+    assert!(deleted.is_err());
+    resume(&next_owner).await;
+    assert_whole(&next_owner, &topic, 0, "after the refused deletion").await;
+}
+
+#[tokio::test]
+async fn a_partitioned_topic_with_one_client_is_not_partly_deleted() {
+    let world = world().await;
+    let (topic, broker) = (name("t"), broker(&world));
+    fill(&broker, &topic, 3).await;
+    let _producer =
+        Peer::producing(&broker.topics.get_or_load(&topic.with_partition(2), false).await.unwrap()).await;
+    let refused = broker.delete_partitioned(&topic, false).await;
+    assert!(matches!(refused, Err(ChangeError::Here(LoadError::Topic(TopicError::InUse(_))))), "{refused:?}");
+    assert_whole(&broker, &topic, 3, "after the refused deletion").await;
+}
+
+#[tokio::test]
+async fn stored_partitions_that_no_record_counts_block_a_smaller_topic_and_are_deleted_with_their_topic() {
+    let world = world().await;
+    let (topic, broker) = (name("t"), broker(&world));
+    broker.topics.create(&name("t-partition-04")).await.unwrap();
+    let before = keys(&broker).await;
+    broker.topics.create(&topic.with_partition(2)).await.unwrap();
+    assert!(matches!(create_partitioned(&broker, &topic, 2).await, Err(StoreError::Invalid(_))));
+    create_partitioned(&broker, &topic, 3).await.unwrap();
+    // An interrupted attempt to add partitions leaves this one.
+    broker.topics.create(&topic.with_partition(3)).await.unwrap();
+    broker.delete_partitioned(&topic, false).await.unwrap();
+    assert_eq!(keys(&broker).await, before);
+}
+
+#[tokio::test]
+async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
+    let world = world().await;
+    let broker = broker(&world);
+    // The name of this tenant begins like the other's.
+    create_namespace(&broker, &"acme2/shop".parse().unwrap()).await;
+    fill(&broker, &name("acme2/shop/orders"), 0).await;
+    let before = keys(&broker).await;
+
+    let namespace: NamespaceName = "acme/shop".parse().unwrap();
+    create_namespace(&broker, &namespace).await;
+    fill(&broker, &name("acme/shop/plain"), 0).await;
+    fill(&broker, &name("acme/shop/with/slashes"), 2).await;
+    set_policy_and_schema(&broker, &name("acme/shop/never-created")).await;
+    set_policy_and_schema(&broker, &name("acme/deleted-by-an-older-release/t")).await;
+    create_partitioned(&broker, &name("non-persistent://acme/shop/parts"), 2).await.unwrap();
+    let volatile = broker.topics.get_or_load(&name("non-persistent://acme/shop/v"), true).await.unwrap();
+    let elastic = name("topic://acme/shop/elastic");
+    controller::create(&broker, &elastic, 2, Default::default()).await.unwrap();
+    for segment in broker.store.scalable_in_use(&elastic).await.unwrap().unwrap().layout.names(&elastic) {
+        Peer::producing(&broker.topics.get_or_load(&segment, true).await.unwrap())
+            .await
+            .send_all(["m"])
+            .await;
+    }
+    let quota = layout::resource_quota(Some((&namespace, "0x00000000_0xffffffff".parse().unwrap())));
+    for key in [quota, layout::resource_group("tenant:acme"), layout::local_policies(&namespace)] {
+        broker.store.change_setting(&key, "a record", |_: &mut serde_json::Map<_, _>| Ok(())).await.unwrap();
+    }
+
+    broker.delete(&Target::Tenant("acme".into()), true).await.unwrap();
+    assert_eq!(keys(&broker).await, before);
+    volatile.closed().await;
+}
+
+#[tokio::test]
+async fn grants_on_a_topic_and_on_its_partitions_are_revoked_with_it() {
+    let world = world().await;
+    let (topic, broker) = (name("t"), broker(&world));
+    fill(&broker, &topic, 1).await;
+    let grants = |topics: &[&str]| {
+        let each = topics.iter().map(|local| (name(local).to_string(), json!({"eve": ["consume"]})));
+        json!({ "destination_auth": serde_json::Map::from_iter(each) })
+    };
+    let grant = |policies: &mut Policies| {
+        policies.others.insert(GRANTS.into(), grants(&["t", "t-partition-0", "t-partition-9", "t2"]));
+        Ok(())
+    };
+    broker.store.update_namespace(topic.namespace(), grant).await.unwrap();
+    broker.delete_partitioned(&topic, false).await.unwrap();
+    assert_eq!(
+        broker.store.namespace(topic.namespace()).await.unwrap().unwrap().others[GRANTS],
+        grants(&["t2"])
+    );
+}
+
+#[tokio::test]
+async fn a_topic_with_more_ledgers_than_one_transaction_holds_leaves_none() {
+    let world = world().await;
+    let (topic, broker) = (name("t"), broker(&world));
+    let before = keys(&broker).await;
+    fill(&broker, &topic, 0).await;
+    for _ in 0..130 {
+        Peer::producing(&broker.topics.get_or_load(&topic, false).await.unwrap()).await.send_all(["m"]).await;
+        broker.topics.unload(&topic).await.unwrap();
+    }
+    assert!(keys(&broker).await.len() > before.len() + 130);
+    broker.delete_topic(&topic, false).await.unwrap();
+    assert_eq!(keys(&broker).await, before);
+}
+
+#[tokio::test]
+async fn a_new_namespace_inherits_nothing_that_an_older_release_left() {
+    let world = world().await;
+    let (topic, broker) = (name("acme/shop/later"), broker(&world));
+    set_policy_and_schema(&broker, &topic).await;
+    create_namespace(&broker, topic.namespace()).await;
+    assert_eq!(has_policy_and_schema(&broker, &topic).await, [false, false]);
+    set_policy_and_schema(&broker, &topic).await;
+    assert!(matches!(broker.remove_leftovers(topic.namespace()).await, Err(StoreError::Exists(_))));
+    assert_eq!(has_policy_and_schema(&broker, &topic).await, [true, true]);
+}
+
+#[tokio::test]
+async fn an_unforced_deletion_is_withdrawn_if_a_topic_was_created_just_before_its_mark() {
+    let world = world().await;
+    let (topic, broker) = (name("t"), broker(&world));
+    fill(&broker, &topic, 0).await;
+    for target in [Target::Namespace(topic.namespace().clone()), Target::Tenant("public".into())] {
+        broker.store.mark(&target, Mode::IfEmpty, None).await.unwrap();
+        resume(&broker).await;
+        assert_eq!(broker.store.marked().await.unwrap(), []);
+        assert_whole(&broker, &topic, 0, &target.to_string()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_recreated_topic_has_a_new_incarnation_and_keeps_it_over_reloads() {
+    let world = world().await;
+    let broker = broker(&world);
+    let id = async |topic: &TopicName| broker.store.incarnation(topic).await.unwrap().unwrap();
+    for (topic, partitions, kind) in [(name("plain"), 0, Kind::Plain), (name("parts"), 2, Kind::Partitioned)]
+    {
+        fill(&broker, &topic, partitions).await;
+        let first = id(&topic).await;
+        assert_whole(&broker, &topic, partitions, "the first topic").await;
+        assert_eq!(id(&topic).await, first);
+        delete(Arc::clone(&broker), kind, topic.clone()).await.unwrap();
+        fill(&broker, &topic, partitions).await;
+        assert_ne!(id(&topic).await, first, "{topic}");
+    }
+}
+
+#[tokio::test]
+async fn dead_letter_and_retry_topics_are_auto_created_without_partitions() {
+    let world = world().await;
+    let broker = broker(&world);
+    let partitioned = |policies: &mut Policies| {
+        policies.auto_topic_creation = Some(AutoTopicCreation {
+            allow_auto_topic_creation: true,
+            topic_type: Some("partitioned".into()),
+            default_num_partitions: Some(3),
+            ..Default::default()
+        });
+        Ok(())
+    };
+    broker.store.update_namespace(&NamespaceName::default_namespace(), partitioned).await.unwrap();
+    for (topic, partitions) in [("t", 3), ("t-s-DLQ", 0), ("t-s-RETRY", 0), ("t-DLQ-copy", 3)] {
+        assert_eq!(
+            broker.topics.partitions_for_use(&name(topic), true).await.unwrap(),
+            partitions,
+            "{topic}"
+        );
+    }
+}
+
+/// A feature that adds a kind of metadata key must say here, or in [`Belonging`], what a deletion does with it.
+#[test]
+fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluster() {
+    let deleted_in_steps_2_and_4 = [
+        layout::POLICIES,
+        layout::LOCAL_POLICIES,
+        layout::MANAGED_LEDGERS,
+        layout::SCALABLE_TOPICS,
+        layout::BUNDLE_OWNERS,
+        "/magnetar/deletions",
+    ];
+    let of_the_cluster = [
+        layout::CLUSTERS,
+        layout::DYNAMIC_CONFIGURATION,
+        layout::RESOURCE_GROUPS,
+        layout::BROKERS,
+        layout::LEADER_BROKER,
+        layout::BOOKIE_RACKS,
+        layout::DRAINING,
+        "/ledgers/",
+        "/counters/",
+        "/magnetar/cluster",
+        "/magnetar/kafka/nodes",
+    ];
+    // Only Apache Pulsar's brokers write these.
+    let foreign = [layout::SCHEMAS];
+    let belongings = Belonging::ALL.into_iter().filter_map(Belonging::root);
+    let known: Vec<&str> =
+        belongings.chain(deleted_in_steps_2_and_4).chain(of_the_cluster).chain(foreign).collect();
+
+    let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths = vec![crate_root.join(".."), crate_root.join("../../common/src/layout.rs")];
+    let constant = Regex::new(r#"const \w+: &str =\s*"(/[a-z][^"]*)""#).unwrap();
+    let mut found = Vec::new();
+    while let Some(path) = paths.pop() {
+        // The constants in these modules are paths of URLs.
+        if path.ends_with("admin") {
+            continue;
+        }
+        match std::fs::read_dir(&path) {
+            Ok(folder) => paths.extend(folder.map(|entry| entry.unwrap().path())),
+            Err(_) => {
+                let source = std::fs::read_to_string(&path).unwrap();
+                found.extend(constant.captures_iter(&source).map(|key| key[1].to_owned()));
+            }
+        }
+    }
+    assert!(found.iter().any(|key| key == crate::namespace::TOPIC_POLICIES));
+    found.retain(|key| {
+        !key.starts_with("/admin/v")
+            && !known.iter().any(|root| key == root || (root.ends_with('/') && key.starts_with(root)))
+    });
+    assert_eq!(found, Vec::<String>::new());
+}

@@ -1,0 +1,144 @@
+//! Deletes plain and partitioned topics, wherever they are served.
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use futures::future::try_join_all;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_topic::{CloseReason, TopicError};
+use magnetar_common::topic_name::{Domain, TopicName};
+
+use crate::namespace::{LoadError, Mode, StoreError, Target};
+use crate::service::partitions::{ChangeError, TOPICS_AT_A_TIME};
+use crate::service::peers::topic_path;
+use crate::service::{BrokerService, partitions};
+
+/// The query parameter by which a broker asks a topic's owner for [`BrokerService::delete_marked_log`]. Older brokers ignore
+/// it and do an ordinary forced deletion.
+pub const MARKED: &str = "marked";
+
+impl BrokerService {
+    /// Deletes a plain topic or a single partition that this broker serves. Without `force` the result is `InUse` while clients
+    /// are connected. If the topic does not exist the result is `NotFound`, and policies and schemas under its name are deleted.
+    pub async fn delete_topic(self: &Arc<Self>, topic: &TopicName, force: bool) -> Result<(), LoadError> {
+        self.store.check_regular(topic).await?;
+        let target = Target::Topic(topic.clone());
+        let mut deleting = self.topics.begin_deletion(topic).await?;
+        let was_marked = self.store.mark_of(&target).await?.is_some();
+        let mark = (!was_marked).then(|| target.new_mark(Mode::Forced));
+        let outcome = match deleting.delete(CloseReason::Delete { force }, mark).await {
+            Ok(()) => Ok(()),
+            Err(LoadError::NotFound(_)) if was_marked => Ok(()),
+            Err(missing @ LoadError::NotFound(_)) => {
+                self.store.mark_missing_topic(topic).await?;
+                Err(missing)
+            }
+            Err(error) => return Err(error),
+        };
+        self.finish_topic(&target).await?;
+        outcome
+    }
+
+    /// Finishes the deletion of a topic whose log is gone. The caller holds back new loads of the topic.
+    pub(super) async fn finish_topic(self: &Arc<Self>, target: &Target) -> Result<(), StoreError> {
+        match self.store.mark_of(target).await? {
+            Some(mark) => self.finish(&mark).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes a plain topic at its owner, although clients are connected. A topic that does not exist is no error.
+    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
+        self.delete_at_owner(topic, "force=true", self.delete_topic(topic, true)).await
+    }
+
+    /// Deletes a partitioned topic. Without `force` nothing is deleted if any partition has a client.
+    pub async fn delete_partitioned(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        force: bool,
+    ) -> Result<(), ChangeError> {
+        let record = self.store.partitions(topic).await?.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
+        if !force && !record.deleted {
+            let check = |partition| async move { self.check_unused(&partition).await };
+            stream::iter(self.partitions_in_use(topic, record.partitions).await?)
+                .map(check)
+                .buffer_unordered(TOPICS_AT_A_TIME)
+                .try_collect::<()>()
+                .await?;
+        }
+        self.carry_out(self.store.mark(&Target::Topic(topic.clone()), Mode::Forced, None).await?).await
+    }
+
+    async fn check_unused(&self, partition: &TopicName) -> Result<(), ChangeError> {
+        if !partitions::has_clients(self, partition).await? {
+            return Ok(());
+        }
+        let reason = format!("{partition} has producers or consumers connected; close them, or use --force");
+        Err(TopicError::InUse(reason).into())
+    }
+
+    /// Deletes the log of a marked plain topic, or those of a marked partitioned topic.
+    pub(super) async fn delete_logs_of(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
+        let logs = match self.store.partitions(topic).await?.filter(|record| record.deleted) {
+            Some(record) => self.partitions_in_use(topic, record.partitions).await?,
+            // A non-persistent topic has no log, and it was closed before it was marked.
+            None => Vec::from_iter(self.store.topic_exists(topic).await?.then(|| topic.clone())),
+        };
+        self.delete_marked_logs(logs).await
+    }
+
+    /// Returns the partitions that may have messages or clients.
+    async fn partitions_in_use(&self, topic: &TopicName, count: u32) -> Result<Vec<TopicName>, StoreError> {
+        match topic.domain() {
+            Domain::Persistent => self.store.stored_partitions(topic).await,
+            Domain::NonPersistent => Ok((0..count).map(|number| topic.with_partition(number)).collect()),
+        }
+    }
+
+    /// Has the owner of each topic run [`Self::delete_marked_log`].
+    pub(super) async fn delete_marked_logs(&self, topics: Vec<TopicName>) -> Result<(), ChangeError> {
+        let query = &format!("force=true&{MARKED}=true");
+        let delete =
+            |topic| async move { self.delete_at_owner(&topic, query, self.delete_marked_log(&topic)).await };
+        // Every topic is tried, so that one unavailable broker does not keep the topics of the others in service.
+        let outcomes = stream::iter(topics).map(delete).buffer_unordered(TOPICS_AT_A_TIME);
+        outcomes.fold(Ok(()), |first, next| std::future::ready(first.and(next))).await
+    }
+
+    /// Deletes the log and subscriptions of a topic that this broker serves, but only if the topic, its partitioned topic or
+    /// its namespace is marked. The result is `NotFound` otherwise: the request is late, and this is a new topic.
+    pub async fn delete_marked_log(&self, topic: &TopicName) -> Result<(), LoadError> {
+        // The topic is opened before the marks are read. So a mark that is found is older than any successor of this topic.
+        let mut deleting = self.topics.begin_deletion(topic).await?;
+        let mut targets = vec![Target::Namespace(topic.namespace().clone()), Target::Topic(topic.clone())];
+        targets.extend(topic.partition().map(|_| Target::Topic(topic.without_partition())));
+        let marks = try_join_all(targets.iter().map(|target| self.store.mark_of(target))).await?;
+        if marks.iter().flatten().all(|mark| mark.mode == Mode::IfEmpty) {
+            deleting.cancel().await;
+            return Err(LoadError::NotFound(topic.clone()));
+        }
+        deleting.delete(CloseReason::Delete { force: true }, None).await
+    }
+
+    /// Runs `here` if this broker owns the topic, and otherwise sends the owner a DELETE with `query`.
+    async fn delete_at_owner(
+        &self,
+        topic: &TopicName,
+        query: &str,
+        here: impl Future<Output = Result<(), LoadError>>,
+    ) -> Result<(), ChangeError> {
+        let Some(owner) = self.remote_owner(topic).await? else {
+            return match here.await {
+                Ok(()) | Err(LoadError::NotFound(_)) => Ok(()),
+                Err(error) => Err(error.into()),
+            };
+        };
+        let answer =
+            self.call_broker(&owner, Method::DELETE, &format!("{}?{query}", topic_path(topic)), "").await?;
+        match answer.status {
+            200..300 | 404 => Ok(()),
+            _ => Err(ChangeError::Refused(answer)),
+        }
+    }
+}

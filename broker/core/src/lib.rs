@@ -1,0 +1,17 @@
+//! Everything that a broker does for all protocols: records, ownership of bundles, balancing, access control and deletion.
+//!
+//! The protocol crates and the admin API work on one [`service::BrokerService`]. This crate must never know one of them: it
+//! reaches a protocol only through [`protocol::Protocol`].
+//!
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+
+pub mod access;
+pub mod balance;
+pub mod config;
+pub mod controller;
+pub mod deletion;
+pub mod namespace;
+pub mod protocol;
+pub mod scalable;
+pub mod service;
+pub mod unloaded;

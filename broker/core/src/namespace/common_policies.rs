@@ -1,0 +1,166 @@
+//! The policies that all topics of a namespace share, read from its records.
+
+use std::sync::{Arc, PoisonError};
+
+use futures::future::{try_join_all, try_join3};
+use magnetar_broker_message::schemas::{Rule, Strategy};
+use magnetar_broker_topic::policies::{Ceilings, Grants, RESOURCE_GROUP, ResourceGroup, TopicPolicies};
+use magnetar_common::layout;
+use magnetar_common::topic_name::NamespaceName;
+use magnetar_ledger::placement::Isolation;
+use serde_json::{Map, Value};
+
+use super::error::StoreError;
+use super::policies::BY_CLUSTER;
+use super::store::NamespaceStore;
+
+/// The policies that all topics of a namespace share.
+pub(super) struct CommonPolicies {
+    policies: Map<String, Value>,
+    isolation: Isolation,
+    resource_groups: Vec<ResourceGroup>,
+    ceilings: Ceilings,
+    pub(super) grants: Arc<Grants>,
+}
+
+impl CommonPolicies {
+    /// What holds for the topic with these policies of its own.
+    pub(super) fn with(&self, own: &Map<String, Value>) -> TopicPolicies {
+        self.ceilings.cap(TopicPolicies {
+            isolation: self.isolation.clone(),
+            resource_groups: self.resource_groups.clone(),
+            ..TopicPolicies::new(&self.policies, own)
+        })
+    }
+
+    pub(super) fn clusters(&self) -> Vec<String> {
+        let clusters = self.policies.get("replication_clusters").and_then(Value::as_array);
+        clusters.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
+    }
+
+    /// What holds for new schemas of that topic.
+    pub(super) fn schema_rule(&self, own: &Map<String, Value>) -> Rule {
+        let find = |name: &str| own.get(name).or_else(|| self.policies.get(name));
+        let text = |name: &str| find(name).and_then(Value::as_str).filter(|text| *text != "UNDEFINED");
+        let flag = |name: &str| find(name).and_then(Value::as_bool);
+        let older = || text("schema_auto_update_compatibility_strategy");
+        let strategy = text("schema_compatibility_strategy").or_else(older);
+        Rule {
+            strategy: strategy.map_or_else(Strategy::default, Strategy::parse),
+            auto_update: flag("is_allow_auto_update_schema").unwrap_or(true),
+            enforced: flag("schema_validation_enforced").unwrap_or(false),
+        }
+    }
+}
+
+impl NamespaceStore {
+    /// As stored now.
+    pub(super) async fn common_policies(
+        &self,
+        namespace: &NamespaceName,
+    ) -> Result<CommonPolicies, StoreError> {
+        let (tenant, policies, group) = try_join3(
+            self.tenant(namespace.tenant()),
+            self.policies_in_force(namespace),
+            self.bookie_affinity(namespace),
+        )
+        .await?;
+        let mut policies = match policies {
+            Some(policies) => as_object(serde_json::to_value(policies)),
+            None => Map::new(),
+        };
+        of_cluster(&mut policies, self.own_cluster());
+        let group = group.unwrap_or_default();
+        let named = |names: &Option<String>| names.clone().unwrap_or_default();
+        let isolation = Isolation::named(&named(&group.primary), &named(&group.secondary));
+        let groups = self.resource_groups(namespace.tenant(), policies.get(RESOURCE_GROUP)).await?;
+        let ceilings = Ceilings::new(groups.iter().map(|(_, record)| record));
+        let resource_groups =
+            groups.into_iter().map(|(name, record)| ResourceGroup::new(name, &record)).collect();
+        let grants = Arc::new(Grants::new(&policies, tenant.unwrap_or_default().admin_roles));
+        Ok(CommonPolicies { policies, isolation, resource_groups, ceilings, grants })
+    }
+
+    /// The ceilings for a tenant, or for its namespace that names the group `joined`.
+    pub(super) async fn ceilings(
+        &self,
+        tenant: &str,
+        joined: Option<&Value>,
+    ) -> Result<Ceilings, StoreError> {
+        Ok(Ceilings::new(self.resource_groups(tenant, joined).await?.iter().map(|(_, record)| record)))
+    }
+
+    /// The groups that exist of `cluster:NAME`, `tenant:NAME` and the one that a namespace has joined.
+    async fn resource_groups(
+        &self,
+        tenant: &str,
+        joined: Option<&Value>,
+    ) -> Result<Vec<(String, Value)>, StoreError> {
+        let chain =
+            [format!("cluster:{}", self.own_cluster().unwrap_or_default()), format!("tenant:{tenant}")];
+        let existing = self.resource_group_names().await?;
+        let names = existing
+            .iter()
+            .filter(|name| chain.contains(name) || joined.is_some_and(|joined| joined == *name));
+        let names: Vec<String> = names.cloned().collect();
+        let read = |name: String| async move {
+            let record: Option<Value> = self.setting(&layout::resource_group(&name)).await?;
+            Ok::<_, StoreError>(record.map(|record| (name, record)))
+        };
+        Ok(try_join_all(names.into_iter().map(read)).await?.into_iter().flatten().collect())
+    }
+
+    /// As read since the last change: every new topic asks, and mostly there are none.
+    async fn resource_group_names(&self) -> Result<Arc<[String]>, StoreError> {
+        let remembered = || self.group_names.lock().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.policy_changes().count();
+        if let Some((_, names)) = remembered().clone().filter(|(at, _)| *at == changes) {
+            return Ok(names);
+        }
+        let names: Arc<[String]> = self.settings(layout::RESOURCE_GROUPS).await?.into();
+        *remembered() = Some((changes, Arc::clone(&names)));
+        Ok(names)
+    }
+}
+
+/// Records are JSON objects.
+fn as_object(value: serde_json::Result<Value>) -> Map<String, Value> {
+    match value {
+        Ok(Value::Object(object)) => object,
+        _ => Map::new(),
+    }
+}
+
+/// Replaces each property that holds one value a cluster by the value of this cluster, as a topic's own policies have it. Without
+/// a name it is the first one.
+fn of_cluster(policies: &mut Map<String, Value>, cluster: Option<&str>) {
+    for name in BY_CLUSTER {
+        let Some(Value::Object(values)) = policies.get_mut(name) else { continue };
+        let own = match cluster {
+            Some(cluster) => values.remove(cluster),
+            None => std::mem::take(values).into_iter().next().map(|(_, value)| value),
+        };
+        policies.insert(name.to_owned(), own.unwrap_or_default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_cluster_has_its_own() {
+        let record = json!({"topicDispatchRate": {"eu": {"a": 1}, "us": {"a": 2}}, "other": {"eu": 1}});
+        let of = |cluster| {
+            let mut policies = record.as_object().cloned().expect("an object");
+            of_cluster(&mut policies, cluster);
+            assert_eq!(policies["other"], record["other"]);
+            policies.remove("topicDispatchRate")
+        };
+        assert_eq!(of(Some("us")), Some(json!({"a": 2})));
+        assert_eq!(of(Some("asia")), Some(Value::Null));
+        assert_eq!(of(None), Some(json!({"a": 1})));
+    }
+}

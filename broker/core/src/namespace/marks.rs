@@ -1,0 +1,272 @@
+//! Deletion marks: the durable record that a tenant, a namespace or a topic is being deleted.
+//!
+//! The mark is written before anything is deleted, and is removed in the deletion's last transaction. It has three uses:
+//!
+//! - Every transaction that creates or opens something checks that the mark is missing, so nothing new appears.
+//! - Every transaction that deletes a record checks that the mark is unchanged, so a stalled broker cannot delete what belongs
+//!   to a later tenant, namespace or topic of the same name.
+//! - The marks are the list of deletions to finish after a crash.
+//!
+//! The key is `/magnetar/deletions/<encoded name>`, and the value is `{"version": 1, "mode": "forced"}`.
+
+use std::fmt;
+
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, MetadataError, Op, Version};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode, encode};
+use serde::{Deserialize, Serialize};
+
+use super::error::StoreError;
+use super::policies::{PartitionedTopicMetadata, Policies};
+use super::records::put;
+use super::store::NamespaceStore;
+
+/// The parent key of all marks.
+pub(super) const MARKS: &str = "/magnetar/deletions";
+
+const FORMAT_VERSION: u32 = 1;
+
+/// Attempts to write a mark while other brokers write the same one.
+const ATTEMPTS: usize = 8;
+
+/// The subject of a deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Target {
+    Tenant(String),
+    Namespace(NamespaceName),
+    /// A plain topic, a partitioned topic or a single partition. A scalable topic has the mark in its own record.
+    Topic(TopicName),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Mode {
+    /// The target is deleted with everything in it.
+    Forced,
+    /// The tenant or namespace is deleted only if it is empty. This is the only kind of mark that is ever changed: it becomes
+    /// `Forced` or is withdrawn.
+    IfEmpty,
+    /// The topic is deleted because no client has used it. It keeps its grants, since its next use creates it again.
+    Inactive,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    mode: Mode,
+}
+
+/// A mark as it was read.
+#[derive(Clone, Debug)]
+pub(crate) struct Mark {
+    pub(crate) target: Target,
+    pub(crate) mode: Mode,
+    pub(crate) version: Version,
+}
+
+impl Target {
+    fn mark_key(&self) -> String {
+        let name = match self {
+            Target::Tenant(name) => name,
+            Target::Namespace(name) => name.as_str(),
+            Target::Topic(name) => name.as_str(),
+        };
+        format!("{MARKS}/{}", encode(name))
+    }
+
+    pub(super) fn of_mark_key(key: &str) -> Option<Target> {
+        let name = decode(key.strip_prefix(MARKS)?.strip_prefix('/')?)?;
+        match name.matches('/').count() {
+            0 => Some(Target::Tenant(name)),
+            1 => name.parse().ok().map(Target::Namespace),
+            _ => name.parse().ok().map(Target::Topic),
+        }
+    }
+
+    /// Returns the key of the target's own record. Among topics only a partitioned one has such a record.
+    pub(crate) fn record_key(&self) -> String {
+        match self {
+            Target::Tenant(name) => layout::tenant(name),
+            Target::Namespace(name) => layout::namespace(name),
+            Target::Topic(name) => layout::partitioned_topic(name),
+        }
+    }
+
+    /// Returns the check that the target is not being deleted.
+    pub(super) fn is_unmarked(&self) -> Op {
+        Op::Check { key: self.mark_key(), expect: Expect::Missing }
+    }
+
+    /// Returns the write of a new mark.
+    pub(crate) fn new_mark(&self, mode: Mode) -> Op {
+        self.put_mark(mode, Expect::Missing)
+    }
+
+    fn put_mark(&self, mode: Mode, expect: Expect) -> Op {
+        put(&self.mark_key(), &Stored { version: FORMAT_VERSION, mode }, expect)
+            .expect("a mark has a JSON form")
+    }
+
+    /// Returns the error for new use of the target. Clients retry it.
+    pub(super) fn being_deleted(&self) -> StoreError {
+        StoreError::Unplaced(format!("{self} is being deleted; retry when the deletion has finished"))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Target::Tenant(name) => write!(f, "tenant {name}"),
+            Target::Namespace(name) => write!(f, "namespace {name}"),
+            Target::Topic(name) => write!(f, "topic {name}"),
+        }
+    }
+}
+
+impl Mark {
+    /// Returns the check that this deletion has not finished yet.
+    pub(crate) fn fence(&self) -> Op {
+        Op::Check { key: self.target.mark_key(), expect: Expect::Version(self.version) }
+    }
+
+    fn removal(&self) -> Op {
+        Op::Delete { key: self.target.mark_key(), expect: Expect::Version(self.version) }
+    }
+}
+
+impl NamespaceStore {
+    /// Returns the target's mark, or `None` if the target is not being deleted.
+    pub(crate) async fn mark_of(&self, target: &Target) -> Result<Option<Mark>, StoreError> {
+        let key = target.mark_key();
+        let Some((stored, version)) = self.records.read::<Stored>(&key).await? else { return Ok(None) };
+        if stored.version != FORMAT_VERSION {
+            let reason = format!("this release cannot read a deletion mark of version {}", stored.version);
+            return Err(StoreError::Corrupt { key, reason });
+        }
+        Ok(Some(Mark { target: target.clone(), mode: stored.mode, version }))
+    }
+
+    /// Returns everything that is being deleted.
+    pub(crate) async fn marked(&self) -> Result<Vec<Target>, StoreError> {
+        let names = self.records.names(MARKS).await?;
+        Ok(names.iter().filter_map(|name| Target::of_mark_key(&format!("{MARKS}/{name}"))).collect())
+    }
+
+    /// Returns whether another broker, or another request, has finished the deletion.
+    pub(crate) async fn is_finished(&self, mark: &Mark) -> Result<bool, StoreError> {
+        Ok(self.mark_of(&mark.target).await?.is_none_or(|now| now.version != mark.version))
+    }
+
+    /// Marks a tenant, a namespace or a partitioned topic, or returns the mark that it already has. `fence` is checked in the
+    /// same transaction. The result is `NotFound` if the target does not exist.
+    pub(crate) async fn mark(
+        &self,
+        target: &Target,
+        mode: Mode,
+        fence: Option<Op>,
+    ) -> Result<Mark, StoreError> {
+        for _ in 0..ATTEMPTS {
+            let expect = match self.mark_of(target).await? {
+                None => Expect::Missing,
+                Some(mark) if mark.mode == Mode::IfEmpty && mode == Mode::Forced => {
+                    Expect::Version(mark.version)
+                }
+                Some(mark) => return Ok(mark),
+            };
+            let ops: Vec<Op> = [target.put_mark(mode, expect)].into_iter().chain(fence.clone()).collect();
+            match self.set_deleted(target, true, &ops).await {
+                Ok(()) => return self.written_mark(target).await,
+                Err(StoreError::Contended(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(StoreError::Contended(target.to_string()))
+    }
+
+    /// Marks a topic that has no records of any kind, so that policies and schemas under its name can be deleted.
+    pub(crate) async fn mark_missing_topic(&self, topic: &TopicName) -> Result<(), StoreError> {
+        let target = Target::Topic(topic.clone());
+        let mut keys = vec![target.record_key()];
+        if topic.domain() == Domain::Persistent {
+            keys.extend([
+                layout::managed_ledger(&topic.managed_ledger_name()),
+                layout::scalable_topic(topic),
+            ]);
+        }
+        let missing = keys.into_iter().map(|key| Op::Check { key, expect: Expect::Missing });
+        self.write_for(&target, missing.chain([target.new_mark(Mode::Forced)]).collect()).await
+    }
+
+    /// Turns an `IfEmpty` mark into a `Forced` one, after the tenant or namespace was found empty.
+    pub(crate) async fn confirm(&self, mark: &Mark) -> Result<Mark, StoreError> {
+        let confirmed = mark.target.put_mark(Mode::Forced, Expect::Version(mark.version));
+        self.write_for(&mark.target, vec![confirmed]).await?;
+        self.written_mark(&mark.target).await
+    }
+
+    /// Reads back a mark that was just written. If it is missing, another broker has already finished the deletion.
+    async fn written_mark(&self, target: &Target) -> Result<Mark, StoreError> {
+        self.mark_of(target).await?.ok_or_else(|| StoreError::NotFound(target.to_string()))
+    }
+
+    /// Removes an `IfEmpty` mark from a tenant or namespace that turned out not to be empty.
+    pub(crate) async fn withdraw(&self, mark: &Mark) -> Result<(), StoreError> {
+        assert_eq!(mark.mode, Mode::IfEmpty, "a deletion that may have deleted something is never withdrawn");
+        self.set_deleted(&mark.target, false, &[mark.removal()]).await
+    }
+
+    /// Ends a deletion: removes the mark together with the target's own record. Everything else must be gone.
+    pub(crate) async fn finish(&self, mark: &Mark) -> Result<(), StoreError> {
+        assert_ne!(mark.mode, Mode::IfEmpty, "only a confirmed deletion is finished");
+        if let Target::Namespace(name) = &mark.target
+            && self.records.exists(&layout::namespace(name)).await?
+        {
+            return self.delete_namespace_records(name, Some(mark.removal())).await;
+        }
+        let key = mark.target.record_key();
+        let has_record = match &mark.target {
+            // A partitioned topic without the flag only shares its name with the plain topic that was deleted.
+            Target::Topic(name) => self.partitions(name).await?.is_some_and(|record| record.deleted),
+            Target::Tenant(_) | Target::Namespace(_) => self.records.exists(&key).await?,
+        };
+        let record = has_record.then_some(Op::Delete { key, expect: Expect::Any });
+        self.write_for(&mark.target, [mark.removal()].into_iter().chain(record).collect()).await
+    }
+
+    /// Sets the flag `deleted` in the target's record, in one transaction with `ops`. The flag is Apache Pulsar's way to refuse
+    /// new use, and older brokers obey it too. A tenant's record has no such flag.
+    async fn set_deleted(&self, target: &Target, deleted: bool, ops: &[Op]) -> Result<(), StoreError> {
+        let key = target.record_key();
+        let what = target.to_string();
+        match target {
+            Target::Tenant(_) => {
+                let found = self.records.metadata.get(&key).await?.ok_or(StoreError::NotFound(what))?;
+                let exists = Op::Check { key, expect: Expect::Version(found.version) };
+                self.write_for(target, [&[exists], ops].concat()).await
+            }
+            Target::Namespace(_) => {
+                let set = |policies: &mut Policies| {
+                    policies.deleted = deleted;
+                    Ok(())
+                };
+                self.records.update_with(&key, &what, ops, set).await.map(drop)
+            }
+            Target::Topic(_) => {
+                let set = |record: &mut PartitionedTopicMetadata| {
+                    record.deleted = deleted;
+                    Ok(())
+                };
+                self.records.update_with(&key, &what, ops, set).await.map(drop)
+            }
+        }
+    }
+
+    async fn write_for(&self, target: &Target, ops: Vec<Op>) -> Result<(), StoreError> {
+        match self.records.write(ops).await {
+            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
+                Err(StoreError::Contended(target.to_string()))
+            }
+            other => Ok(other?),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The records of bundles' owners and of brokers, in Pulsar's JSON.
+
+use std::collections::BTreeMap;
+
+use magnetar_broker_topic::TopicStats;
+use serde::{Deserialize, Serialize};
+
+use super::super::error::StoreError;
+use super::super::policies::Others;
+use super::Owner;
+use crate::balance::{BrokerRecord, BundleStats, Listener};
+
+/// Who owns a bundle: the value of its ephemeral key.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct BundleOwner {
+    pub(super) native_url: String,
+    pub(super) native_url_tls: Option<String>,
+    pub(super) http_url: String,
+    pub(super) http_url_tls: Option<String>,
+    /// Being unloaded: lookups wait for the next owner.
+    pub(super) disabled: bool,
+    pub(super) advertised_listeners: BTreeMap<String, Listener>,
+    #[serde(flatten)]
+    pub(super) others: Others,
+}
+
+impl BundleStats {
+    pub fn add(&mut self, topic: &TopicStats) {
+        self.topics += 1;
+        self.producer_count += topic.publishers.len() as u64;
+        self.consumer_count += topic.subscriptions.values().map(|s| s.consumers.len() as u64).sum::<u64>();
+        self.msg_rate_in += topic.msg_rate_in;
+        self.msg_rate_out += topic.msg_rate_out;
+        self.msg_throughput_in += topic.msg_throughput_in;
+        self.msg_throughput_out += topic.msg_throughput_out;
+    }
+}
+
+/// The broker that assigns bundles: the value of the leader's key.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct LeaderRecord {
+    pub(super) broker_id: String,
+    pub(super) service_url: String,
+}
+
+impl BrokerRecord {
+    /// Its usual addresses.
+    pub fn addresses(&self) -> Owner {
+        Owner {
+            broker_url: self.pulsar_service_url.clone(),
+            http_url: self.web_service_url.clone(),
+            broker_url_tls: self.pulsar_service_url_tls.clone(),
+            http_url_tls: self.web_service_url_tls.clone(),
+        }
+    }
+
+    /// The addresses for a client that named a listener, or none.
+    pub(super) fn owner(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
+        pick(self.addresses(), &self.advertised_listeners, listener)
+    }
+
+    /// The same for one that is to be asked next: its HTTP address is the one that brokers dial, who ask on behalf of clients.
+    pub(super) fn to_ask(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
+        let Owner { http_url, http_url_tls, .. } = self.addresses();
+        Ok(Owner { http_url, http_url_tls, ..self.owner(listener)? })
+    }
+
+    pub(super) fn bundle_owner(&self) -> BundleOwner {
+        BundleOwner {
+            native_url: self.pulsar_service_url.clone(),
+            http_url: self.web_service_url.clone(),
+            native_url_tls: self.pulsar_service_url_tls.clone(),
+            http_url_tls: self.web_service_url_tls.clone(),
+            advertised_listeners: self.advertised_listeners.clone(),
+            ..BundleOwner::default()
+        }
+    }
+}
+
+impl BundleOwner {
+    pub(super) fn owner(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
+        let usual = Owner {
+            broker_url: self.native_url.clone(),
+            http_url: self.http_url.clone(),
+            broker_url_tls: self.native_url_tls.clone(),
+            http_url_tls: self.http_url_tls.clone(),
+        };
+        pick(usual, &self.advertised_listeners, listener)
+    }
+}
+
+/// A listener need not have an HTTP address of its own.
+fn pick(
+    usual: Owner,
+    listeners: &BTreeMap<String, Listener>,
+    name: Option<&str>,
+) -> Result<Owner, StoreError> {
+    let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(usual) };
+    let none = || {
+        let reason = format!("the topic's broker has no listener '{name}'; use one that it advertises");
+        StoreError::Invalid(reason)
+    };
+    let listener = listeners.get(name).ok_or_else(none)?;
+    let broker_url_tls = listener.broker_service_url_tls.clone();
+    let broker_url = listener.broker_service_url.clone().or(broker_url_tls.clone()).ok_or_else(none)?;
+    Ok(Owner {
+        broker_url,
+        http_url: listener.broker_http_url.clone().unwrap_or(usual.http_url),
+        broker_url_tls,
+        http_url_tls: listener.broker_https_url.clone().or(usual.http_url_tls),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_java_broker_wrote_is_understood_and_kept() {
+        let json = r#"{"nativeUrl":"pulsar://h:6650","nativeUrlTls":null,"httpUrl":"http://h:8080","httpUrlTls":null,
+            "disabled":false,"advertisedListeners":{"out":{"brokerServiceUrl":"pulsar://x:1","brokerHttpUrl":null}},"new":1}"#;
+        let record: BundleOwner = serde_json::from_str(json).expect("an owner");
+        assert_eq!(record.owner(None).expect("an owner").broker_url, "pulsar://h:6650");
+        let out = record.owner(Some("out")).expect("an owner");
+        assert_eq!((out.broker_url.as_str(), out.http_url.as_str()), ("pulsar://x:1", "http://h:8080"));
+        assert!(record.owner(Some("other")).is_err());
+        assert_eq!(record.others["new"], 1);
+    }
+    #[test]
+    fn a_listener_with_an_http_address_is_told_by_it() {
+        let listener = Listener {
+            broker_service_url: Some("pulsar://x:1".into()),
+            broker_http_url: Some("http://x:2".into()),
+            ..Listener::default()
+        };
+        let record = BrokerRecord {
+            web_service_url: "http://h:8080".into(),
+            advertised_listeners: [("out".to_owned(), listener)].into(),
+            ..BrokerRecord::default()
+        };
+        let http = |owner: Result<Owner, StoreError>| owner.expect("an owner").http_url;
+        assert_eq!(http(record.bundle_owner().owner(Some("out"))), "http://x:2");
+        assert_eq!(http(record.to_ask(Some("out"))), "http://h:8080", "brokers ask each other inside");
+    }
+}

@@ -1,0 +1,249 @@
+//! Partitioned topics: a record that says how many topics named `…-partition-N` belong together.
+
+use magnetar_broker_log::managed_ledger::StoredLedgers;
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, Op};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use serde_json::{Map, Value};
+
+use super::error::StoreError;
+use super::marks::{Mode, Target};
+use super::policies::PartitionedTopicMetadata;
+use super::records::put;
+use super::store::{NamespaceStore, parse_topics};
+use super::topic_policies::topic_policies_key;
+
+/// The field of the record that distinguishes a partitioned topic from earlier ones of the same name.
+const INCARNATION: &str = "magnetarIncarnation";
+
+/// The counter that incarnations of partitioned topics are taken from.
+const INCARNATIONS: &str = "/counters/partitioned-topic";
+
+/// Records read at a time when a topic's stored partitions are listed. Their cursors' records lie between them.
+const PAGE: usize = 256;
+
+fn called(topic: &TopicName) -> String {
+    format!("partitioned topic {topic}")
+}
+
+impl NamespaceStore {
+    /// `None`: not partitioned, or no such topic.
+    pub async fn partitions(
+        &self,
+        topic: &TopicName,
+    ) -> Result<Option<PartitionedTopicMetadata>, StoreError> {
+        let mut record: Option<PartitionedTopicMetadata> =
+            self.records.get(&layout::partitioned_topic(topic)).await?;
+        if let Some(record) = &mut record {
+            record.others.remove(INCARNATION);
+        }
+        Ok(record)
+    }
+
+    /// Returns the number that distinguishes a plain or partitioned topic from earlier ones of the same name. It is 0 for
+    /// topics that Apache Pulsar or release 0b170d4 and older created, and `None` if the topic does not exist.
+    pub async fn incarnation(&self, topic: &TopicName) -> Result<Option<u64>, StoreError> {
+        let partitioned: Option<PartitionedTopicMetadata> =
+            self.records.get(&layout::partitioned_topic(topic)).await?;
+        if let Some(record) = partitioned {
+            return Ok(Some(record.others.get(INCARNATION).and_then(Value::as_u64).unwrap_or(0)));
+        }
+        let name = topic.managed_ledger_name();
+        let key = layout::managed_ledger(&name);
+        let Some(found) = self.records.metadata.get(&key).await? else { return Ok(None) };
+        match StoredLedgers::incarnation(&name, &found.bytes) {
+            Ok(incarnation) => Ok(Some(incarnation.unwrap_or(0))),
+            Err(error) => Err(StoreError::Corrupt { key, reason: error.to_string() }),
+        }
+    }
+
+    /// Returns the partitions of `topic` that have a managed ledger, whether or not the topic's record counts them.
+    pub(crate) async fn stored_partitions(&self, topic: &TopicName) -> Result<Vec<TopicName>, StoreError> {
+        let first = layout::managed_ledger(&topic.with_partition(0).managed_ledger_name());
+        let prefix = first.strip_suffix('0').expect("the name ends in the partition's number");
+        let mut partitions = Vec::new();
+        let mut after: Option<String> = None;
+        loop {
+            let page = self.records.metadata.scan(prefix, after.as_deref(), PAGE).await?;
+            for (key, _) in &page {
+                let partition = key[prefix.len()..].parse().ok().map(|number| topic.with_partition(number));
+                // A name such as `t-partition-01` is a plain topic.
+                partitions.extend(partition.filter(|name| {
+                    name.partition().is_some() && layout::managed_ledger(&name.managed_ledger_name()) == *key
+                }));
+            }
+            if page.len() < PAGE {
+                return Ok(partitions);
+            }
+            after = page.last().map(|(key, _)| key.clone());
+        }
+    }
+
+    /// Names of a namespace's partitioned topics of one kind, sorted.
+    pub async fn partitioned_topics(
+        &self,
+        domain: Domain,
+        namespace: &NamespaceName,
+    ) -> Result<Vec<TopicName>, StoreError> {
+        let parent = layout::partitioned_topics(namespace, domain.as_str());
+        Ok(parse_topics(domain, namespace, &self.records.names(&parent).await?))
+    }
+
+    /// Writes the record; the partitions themselves appear on first use. The namespace must exist, and no plain topic
+    /// of that name.
+    pub async fn create_partitioned(
+        &self,
+        topic: &TopicName,
+        metadata: &PartitionedTopicMetadata,
+        partitions_max: u32,
+    ) -> Result<(), StoreError> {
+        self.create_partitioned_with(topic, metadata, partitions_max, None).await
+    }
+
+    /// Does the same, and sets policies of the topic in the same transaction. Other policies that were set in advance stay.
+    pub async fn create_with_policies(
+        &self,
+        topic: &TopicName,
+        partitions: u32,
+        policies: &Map<String, Value>,
+        partitions_max: u32,
+    ) -> Result<(), StoreError> {
+        let metadata = PartitionedTopicMetadata { partitions, ..PartitionedTopicMetadata::default() };
+        let key = topic_policies_key(topic);
+        let (mut own, expect): (Map<String, Value>, _) = match self.records.read(&key).await? {
+            Some((own, version)) => (own, Expect::Version(version)),
+            None => (Map::new(), Expect::Missing),
+        };
+        own.extend(policies.clone());
+        let policies = put(&key, &own, expect)?;
+        self.create_partitioned_with(topic, &metadata, partitions_max, Some(policies)).await
+    }
+
+    async fn create_partitioned_with(
+        &self,
+        topic: &TopicName,
+        metadata: &PartitionedTopicMetadata,
+        partitions_max: u32,
+        beside: Option<Op>,
+    ) -> Result<(), StoreError> {
+        check_count(metadata.partitions, partitions_max)?;
+        if topic.partition().is_some() {
+            return Err(StoreError::Invalid(format!(
+                "{topic} is a partition and cannot be partitioned itself"
+            )));
+        }
+        if self.topic_exists(topic).await? {
+            return Err(StoreError::Exists(format!("topic {topic}")));
+        }
+        self.check_regular(topic).await?;
+        self.check_no_surplus_partition(topic, metadata.partitions).await?;
+        self.check_room(topic.namespace(), metadata.partitions).await?;
+        let mut record = metadata.clone();
+        let incarnation = self.records.metadata.next_sequence(INCARNATIONS).await? + 1;
+        record.others.insert(INCARNATION.into(), incarnation.into());
+        let mut ops = vec![Target::Topic(topic.clone()).is_unmarked()];
+        if topic.domain() == Domain::Persistent {
+            let other_kinds =
+                [layout::managed_ledger(&topic.managed_ledger_name()), layout::scalable_topic(topic)];
+            ops.extend(other_kinds.map(|key| Op::Check { key, expect: Expect::Missing }));
+        }
+        ops.extend(beside);
+        let namespace = Target::Namespace(topic.namespace().clone());
+        self.records
+            .create_in(&namespace, &layout::partitioned_topic(topic), &record, &called(topic), &ops)
+            .await
+    }
+
+    /// A stored partition beyond the new topic's count would accept messages that no consumer of the topic reads.
+    async fn check_no_surplus_partition(&self, topic: &TopicName, partitions: u32) -> Result<(), StoreError> {
+        let stored = self.stored_partitions(topic).await?;
+        let Some(surplus) = stored.iter().find(|name| name.partition() >= Some(partitions)) else {
+            return Ok(());
+        };
+        if self.partitions(topic).await?.is_some() {
+            return Err(StoreError::Exists(called(topic)));
+        }
+        Err(StoreError::Invalid(format!(
+            "topic {surplus} exists and would not be one of the {partitions} partitions of {topic}; delete it, or create \
+             more partitions"
+        )))
+    }
+
+    /// How many partitions there are, if [`Self::grow_partitions`] would be allowed.
+    pub async fn check_growth(
+        &self,
+        topic: &TopicName,
+        partitions: u32,
+        partitions_max: u32,
+    ) -> Result<u32, StoreError> {
+        check_count(partitions, partitions_max)?;
+        let record = self.partitions(topic).await?.filter(|record| !record.deleted);
+        let record = record.ok_or_else(|| StoreError::NotFound(called(topic)))?;
+        check_grows(topic, record.partitions, partitions)?;
+        self.check_room(topic.namespace(), partitions - record.partitions).await?;
+        Ok(record.partitions)
+    }
+
+    /// Raises the number of partitions; clients rely on it never shrinking.
+    pub async fn grow_partitions(
+        &self,
+        topic: &TopicName,
+        partitions: u32,
+        partitions_max: u32,
+    ) -> Result<(), StoreError> {
+        check_count(partitions, partitions_max)?;
+        let grow = |record: &mut PartitionedTopicMetadata| {
+            if record.deleted {
+                return Err(StoreError::NotFound(called(topic)));
+            }
+            check_grows(topic, record.partitions, partitions)?;
+            record.partitions = partitions;
+            Ok(())
+        };
+        self.records.update(&layout::partitioned_topic(topic), &called(topic), grow).await.map(drop)
+    }
+
+    /// Sets properties, and removes those without a value. The partitions have their own.
+    pub async fn change_partitioned_properties(
+        &self,
+        topic: &TopicName,
+        changes: &[(String, Option<String>)],
+    ) -> Result<(), StoreError> {
+        let change = |record: &mut PartitionedTopicMetadata| {
+            let properties = record.properties.get_or_insert_default();
+            for (key, value) in changes {
+                match value {
+                    Some(value) => properties.insert(key.clone(), value.clone()),
+                    None => properties.remove(key),
+                };
+            }
+            Ok(())
+        };
+        self.records.update(&layout::partitioned_topic(topic), &called(topic), change).await.map(drop)
+    }
+
+    /// Marks the partitioned topic as deleted. From now on none of its partitions is loaded for a client, and a broker finishes
+    /// the deletion if the caller does not.
+    pub async fn begin_deletion(&self, topic: &TopicName) -> Result<(), StoreError> {
+        self.mark(&Target::Topic(topic.clone()), Mode::Forced, None).await.map(drop)
+    }
+
+    /// Removes the record; the caller deletes the partitions first.
+    pub async fn delete_partitioned(&self, topic: &TopicName) -> Result<(), StoreError> {
+        self.records.delete(&layout::partitioned_topic(topic), &called(topic)).await
+    }
+}
+
+fn check_grows(topic: &TopicName, from: u32, to: u32) -> Result<(), StoreError> {
+    if to >= from {
+        return Ok(());
+    }
+    Err(StoreError::Invalid(format!("{topic} has {from} partitions; their number can only grow")))
+}
+
+fn check_count(partitions: u32, partitions_max: u32) -> Result<(), StoreError> {
+    if (1..=partitions_max).contains(&partitions) {
+        return Ok(());
+    }
+    Err(StoreError::Invalid(format!("a topic may have 1 to {partitions_max} partitions, not {partitions}")))
+}

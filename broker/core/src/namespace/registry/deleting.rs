@@ -1,0 +1,156 @@
+//! Deletes the log and the subscriptions of one topic at its owner, while new loads of that topic wait.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::Conditions;
+use magnetar_broker_topic::{CloseReason, Handle, TopicError};
+use magnetar_common::metadata::Op;
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
+
+use super::{Slot, TopicRegistry};
+use crate::namespace::error::LoadError;
+use crate::namespace::loading::Purpose;
+
+/// The exclusive right to delete a topic in this process. No load of the topic begins until it is dropped.
+pub(crate) struct Deleting<'a> {
+    registry: &'a TopicRegistry,
+    topic: &'a TopicName,
+    ended: Signal,
+    found: Found,
+}
+
+enum Found {
+    Nothing,
+    /// The topic is in the registry, and clients may be using it.
+    Served(Handle),
+    /// The topic was loaded for the deletion alone. No client gets this handle, so a half-deleted topic accepts no message.
+    Private(Handle),
+}
+
+impl TopicRegistry {
+    /// Deletes the topic's log and subscriptions, and runs `left` before the topic can be loaded again. Without `force` the
+    /// result is `InUse` while clients are connected.
+    pub async fn delete<T>(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        force: bool,
+        left: impl Future<Output = T>,
+    ) -> Result<T, LoadError> {
+        let mut deleting = self.begin_deletion(topic).await?;
+        deleting.delete(CloseReason::Delete { force }, None).await?;
+        Ok(left.await)
+    }
+
+    /// Does the same if the topic's policies say that it is inactive, and returns `None` otherwise. `before` is how long it
+    /// had been unused when it was loaded.
+    pub async fn delete_inactive<T>(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        before: Duration,
+        left: impl Future<Output = T>,
+    ) -> Result<Option<T>, LoadError> {
+        let mut deleting = self.begin_deletion(topic).await?;
+        Ok(if deleting.delete_if_inactive(before, None).await? { Some(left.await) } else { None })
+    }
+
+    /// Waits for other deletions of the topic, and loads it if it is stored. The checks for ordinary use do not apply: a
+    /// partition must be deleted even if no record counts it.
+    pub(crate) async fn begin_deletion<'a>(
+        &'a self,
+        topic: &'a TopicName,
+    ) -> Result<Deleting<'a>, LoadError> {
+        let (mut deleting, slot) = self.hold_back_loads(topic).await;
+        let served = match slot {
+            Some(Slot::Loaded(handle)) => Some(handle),
+            Some(Slot::Loading(loading)) => loading.await.ok(),
+            None => None,
+        };
+        if let Some(handle) = served {
+            if !handle.is_closed() {
+                deleting.found = Found::Served(handle);
+                return Ok(deleting);
+            }
+            handle.closed().await;
+        }
+        if !self.store.topic_exists(topic).await? {
+            return Ok(deleting);
+        }
+        self.check_owned(topic).await?;
+        let _permit = self.loads.acquire().await;
+        match self.loader.load_if(topic.clone(), Purpose::Read, Conditions::EXISTING).await {
+            Ok(handle) => deleting.found = Found::Private(handle),
+            Err(TopicError::NotFound) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(deleting)
+    }
+
+    /// Also returns the topic's slot as it was at that moment.
+    async fn hold_back_loads<'a>(&'a self, topic: &'a TopicName) -> (Deleting<'a>, Option<Slot>) {
+        loop {
+            let other = {
+                let mut slots = self.slots();
+                match slots.deleted.get(topic) {
+                    Some(other) => other.clone(),
+                    None => {
+                        let ended = Signal::new();
+                        slots.deleted.insert(topic.clone(), ended.clone());
+                        let deleting = Deleting { registry: self, topic, ended, found: Found::Nothing };
+                        return (deleting, slots.topics.get(topic).cloned());
+                    }
+                }
+            };
+            other.given().await;
+        }
+    }
+}
+
+impl Deleting<'_> {
+    /// Deletes the log and the subscriptions if the topic agrees to `reason`. `mark` is written first. The result is `NotFound`
+    /// if there is no such topic.
+    pub(crate) async fn delete(&mut self, reason: CloseReason, mark: Option<Op>) -> Result<(), LoadError> {
+        let (Found::Served(handle) | Found::Private(handle)) = &self.found else {
+            return Err(LoadError::NotFound(self.topic.clone()));
+        };
+        // A broker that slept past its lease would delete what the next owner has.
+        self.registry.check_owned(self.topic).await?;
+        if let Err(error) = handle.close_marking(reason, mark).await {
+            self.cancel().await;
+            return Err(error.into());
+        }
+        self.registry.forget(handle, self.topic);
+        self.registry.slots().departed.insert(self.topic.clone());
+        Ok(())
+    }
+
+    /// Does the same if the topic is inactive, and returns whether it was. `before` is how long it had been unused when it
+    /// was loaded.
+    pub(crate) async fn delete_if_inactive(
+        &mut self,
+        before: Duration,
+        mark: Option<Op>,
+    ) -> Result<bool, LoadError> {
+        match self.delete(CloseReason::Inactive { before }, mark).await {
+            Ok(()) => Ok(true),
+            Err(LoadError::Topic(TopicError::InUse(_)) | LoadError::NotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Leaves the topic as it is. A topic that was loaded for the deletion is closed.
+    pub(crate) async fn cancel(&mut self) {
+        if let Found::Private(handle) = std::mem::replace(&mut self.found, Found::Nothing) {
+            // After a failed close, the next load recovers the topic.
+            let _ = handle.close(CloseReason::Unload).await;
+        }
+    }
+}
+
+impl Drop for Deleting<'_> {
+    fn drop(&mut self) {
+        self.registry.slots().deleted.remove(self.topic);
+        self.ended.give();
+    }
+}

@@ -1,0 +1,188 @@
+//! The records of scalable topics. One has the place of the regular topic of its name: there is never both, but for the
+//! partitions that a migration has made segments of.
+
+use std::collections::BTreeMap;
+
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, version_of_put};
+use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
+
+use super::error::StoreError;
+use super::marks::Target;
+use super::records::put;
+use super::store::NamespaceStore;
+use crate::scalable::Record;
+
+/// Records read at a time. Most have a few hundred bytes, some hundreds of KiB.
+const PAGE: usize = 20;
+
+fn called(topic: &TopicName) -> String {
+    format!("scalable topic {}", topic.scalable())
+}
+
+fn decoded(key: String, value: &Value) -> Result<Record, StoreError> {
+    Record::decode(&value.bytes).map_err(|reason| StoreError::Corrupt { key, reason })
+}
+
+/// The topic whose record has this key.
+pub(crate) fn scalable_topic_of(key: &str) -> Option<TopicName> {
+    let (namespace, local) =
+        key.strip_prefix(layout::SCALABLE_TOPICS)?.strip_prefix('/')?.rsplit_once('/')?;
+    TopicName::of_scheme("topic", namespace.parse().ok()?, &decode(local)?).ok()
+}
+
+impl NamespaceStore {
+    /// Of the scalable topic that a name is of, also while it is being deleted.
+    pub async fn scalable(&self, topic: &TopicName) -> Result<Option<(Record, Version)>, StoreError> {
+        if topic.domain() != Domain::Persistent {
+            return Ok(None);
+        }
+        let key = layout::scalable_topic(topic);
+        let Some(found) = self.records.metadata.get(&key).await? else { return Ok(None) };
+        Ok(Some((decoded(key, &found)?, found.version)))
+    }
+
+    /// The same if clients may use it.
+    pub async fn scalable_in_use(&self, topic: &TopicName) -> Result<Option<Record>, StoreError> {
+        Ok(self.scalable(topic).await?.map(|(record, _)| record).filter(|record| !record.deleted))
+    }
+
+    /// Those of a namespace, sorted.
+    pub async fn scalable_topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
+        let parent = layout::scalable_topics(namespace);
+        let names = self.records.names(&parent).await?;
+        let mut topics =
+            Vec::from_iter(names.iter().filter_map(|name| scalable_topic_of(&format!("{parent}/{name}"))));
+        topics.sort();
+        Ok(topics)
+    }
+
+    /// What `of` makes of each record of a namespace, or (`None`) of all. One that cannot be understood is left out and logged.
+    pub(crate) async fn scan_scalable<T>(
+        &self,
+        namespace: Option<&NamespaceName>,
+        of: impl Fn(&Record) -> Option<T>,
+    ) -> Result<BTreeMap<TopicName, T>, StoreError> {
+        let prefix =
+            format!("{}/", namespace.map_or(layout::SCALABLE_TOPICS.into(), layout::scalable_topics));
+        let (mut found, mut after) = (BTreeMap::new(), None::<String>);
+        loop {
+            let page = self.records.metadata.scan(&prefix, after.as_deref(), PAGE).await?;
+            let Some((last, _)) = page.last() else { return Ok(found) };
+            after = Some(last.clone());
+            for (key, value) in page {
+                match (scalable_topic_of(&key), decoded(key, &value)) {
+                    (topic, Ok(record)) => found.extend(topic.zip(of(&record))),
+                    (_, Err(error)) => tracing::warn!(%error, "pass over a scalable topic"),
+                }
+            }
+        }
+    }
+
+    /// Those of a namespace that have all these properties, sorted.
+    pub async fn scalable_topics_with(
+        &self,
+        namespace: &NamespaceName,
+        properties: &[(String, String)],
+    ) -> Result<Vec<TopicName>, StoreError> {
+        if properties.is_empty() {
+            return self.scalable_topics(namespace).await;
+        }
+        let has_all = |record: &Record| {
+            properties.iter().all(|(key, value)| record.properties.get(key) == Some(value)).then_some(())
+        };
+        Ok(self.scan_scalable(Some(namespace), has_all).await?.into_keys().collect())
+    }
+
+    /// Writes the first record. That of a migration takes the place of the partitioned topic's in the same step.
+    pub(crate) async fn create_scalable(&self, topic: &TopicName, record: &Record) -> Result<(), StoreError> {
+        record.check_size().map_err(StoreError::Invalid)?;
+        let (namespace, regular, metadata) = (topic.namespace(), topic.whole(), &self.records.metadata);
+        let (key, parent) = (layout::scalable_topic(topic), layout::namespace(namespace));
+        let Some(of_namespace) = metadata.get(&parent).await? else {
+            return Err(StoreError::NotFound(format!("namespace {namespace}")));
+        };
+        let partitioned = layout::partitioned_topic(&regular);
+        let mut ops = vec![
+            put(&key, record, Expect::Missing)?,
+            Op::Check { key: parent.clone(), expect: Expect::Version(of_namespace.version) },
+            Target::Namespace(namespace.clone()).is_unmarked(),
+            Target::Topic(regular.clone()).is_unmarked(),
+        ];
+        let is_missing = |key| Op::Check { key, expect: Expect::Missing };
+        match record.layout.partitions {
+            None => ops.extend(
+                [partitioned, layout::managed_ledger(&regular.managed_ledger_name())].map(is_missing),
+            ),
+            Some(0) => ops.push(is_missing(partitioned)),
+            Some(partitions) => {
+                let version = metadata.get(&partitioned).await?.map(|found| found.version);
+                let now = self
+                    .partitions(&regular)
+                    .await?
+                    .filter(|now| now.partitions == partitions && !now.deleted);
+                let version =
+                    now.and(version).ok_or_else(|| StoreError::Contended(format!("topic {regular}")))?;
+                ops.push(Op::Delete { key: partitioned, expect: Expect::Version(version) });
+            }
+        }
+        match metadata.transact(ops).await {
+            Ok(_) => Ok(()),
+            Err(MetadataError::Conflict { key: failed }) => Err(match failed {
+                _ if failed == key => StoreError::Exists(called(topic)),
+                _ if failed == parent => StoreError::Contended(format!("namespace {namespace}")),
+                _ => match Target::of_mark_key(&failed) {
+                    Some(deleted) => deleted.being_deleted(),
+                    None => StoreError::Exists(format!("topic {regular}")),
+                },
+            }),
+            Err(other) => Err(other.into()),
+        }
+    }
+
+    /// Writes the record unless somebody else has written it since it had this version.
+    pub async fn replace_scalable(
+        &self,
+        topic: &TopicName,
+        record: &Record,
+        version: Version,
+    ) -> Result<Version, StoreError> {
+        let op = put(&layout::scalable_topic(topic), record, Expect::Version(version))?;
+        let written =
+            self.records.metadata.transact(vec![op]).await.map_err(|error| contended(topic, error))?;
+        Ok(version_of_put(written.first())?)
+    }
+
+    pub(crate) async fn delete_scalable(
+        &self,
+        topic: &TopicName,
+        version: Version,
+    ) -> Result<(), StoreError> {
+        let key = layout::scalable_topic(topic);
+        self.records
+            .metadata
+            .delete(&key, Expect::Version(version))
+            .await
+            .map_err(|error| contended(topic, error))
+    }
+
+    /// `Invalid` if a regular topic of this name cannot be created or deleted by itself.
+    pub(crate) async fn check_regular(&self, topic: &TopicName) -> Result<(), StoreError> {
+        let is_taken = topic.domain() == Domain::Persistent
+            && (topic.form() != Form::Regular || self.records.exists(&layout::scalable_topic(topic)).await?);
+        match is_taken {
+            true => Err(StoreError::Invalid(format!(
+                "{topic} belongs to the {}; use Pulsar's V5 client and `admin scalable-topics`, or another name",
+                called(topic)
+            ))),
+            false => Ok(()),
+        }
+    }
+}
+
+fn contended(topic: &TopicName, error: MetadataError) -> StoreError {
+    match error {
+        MetadataError::Conflict { .. } => StoreError::Contended(called(topic)),
+        other => other.into(),
+    }
+}

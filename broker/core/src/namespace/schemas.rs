@@ -1,0 +1,263 @@
+//! The schemas of topics, by version.
+//!
+//! Below `/magnetar/schemas/<tenant>/<namespace>/<topic>/<version>` lies one record a version; all partitions of a
+//! topic share them. Versions start at 0 and have no gaps. A deletion takes a version too: stored messages name the
+//! versions before it, which must never be another schema's.
+
+use bytes::Bytes;
+use magnetar_broker_message::schemas;
+use magnetar_broker_message::schemas::Strategy;
+use magnetar_common::clock::SharedClock;
+use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
+use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_proto::pulsar::api;
+use prost::Message;
+
+use super::error::StoreError;
+
+/// Not below `/schemas`: Pulsar keeps references to ledgers there, and would misread these records.
+pub(crate) const SCHEMAS: &str = "/magnetar/schemas";
+
+/// Versions of one topic that are kept; more mean that a client makes up schemas without end.
+const VERSIONS_MAX: usize = 10_000;
+
+/// Lost races in a row before giving up.
+const ADD_ATTEMPTS: usize = 16;
+
+/// A stored version.
+#[derive(Clone, PartialEq, Message)]
+pub struct SchemaRecord {
+    #[prost(message, required, tag = "1")]
+    pub schema: api::Schema,
+    /// When it was added, in ms since 1970.
+    #[prost(uint64, tag = "2")]
+    pub timestamp_ms: u64,
+    /// No schema but a deletion: it and the versions before it can only be asked for by their numbers.
+    #[prost(bool, tag = "3")]
+    deleted: bool,
+}
+
+type Numbered = (u64, SchemaRecord);
+
+/// A schema's version as clients see it: 8 bytes, big-endian.
+pub fn version_bytes(version: u64) -> Bytes {
+    Bytes::copy_from_slice(&version.to_be_bytes())
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct SchemaRegistry {
+    metadata: SharedMetadata,
+    clock: SharedClock,
+}
+
+impl SchemaRegistry {
+    pub fn new(metadata: SharedMetadata, clock: SharedClock) -> Self {
+        SchemaRegistry { metadata, clock }
+    }
+
+    /// Every version since the last deletion, oldest first.
+    pub async fn all(&self, topic: &TopicName) -> Result<Vec<Numbered>, StoreError> {
+        Ok(self.all_and_next(topic).await?.0)
+    }
+
+    /// With the number of the next version.
+    async fn all_and_next(&self, topic: &TopicName) -> Result<(Vec<Numbered>, u64), StoreError> {
+        let prefix = format!("{}/", parent(topic));
+        let records = self.metadata.scan(&prefix, None, VERSIONS_MAX).await?.into_iter();
+        let mut all: Vec<_> =
+            records.map(|(key, value)| decode(key, value.bytes)).collect::<Result<_, StoreError>>()?;
+        let next = all.last().map_or(0, |(version, _)| version + 1);
+        if let Some(deleted) = all.iter().rposition(|(_, record)| record.deleted) {
+            all.drain(..=deleted);
+        }
+        Ok((all, next))
+    }
+
+    /// The newest schema; one of plain bytes only if there is no other.
+    pub async fn latest(&self, topic: &TopicName) -> Result<Option<Numbered>, StoreError> {
+        let mut all = self.all(topic).await?;
+        let newest = all.iter().rposition(tells_the_data).or(all.len().checked_sub(1));
+        Ok(newest.map(|at| all.swap_remove(at)))
+    }
+
+    pub async fn version(&self, topic: &TopicName, version: u64) -> Result<Option<SchemaRecord>, StoreError> {
+        let key = key(topic, version);
+        match self.metadata.get(&key).await? {
+            Some(value) => Ok(Some(decode(key, value.bytes)?.1).filter(|record| !record.deleted)),
+            None => Ok(None),
+        }
+    }
+
+    /// The version of this schema: the one that means the same, or a new one if it is valid and the strategy allows. It is
+    /// stored only if no other version was added since the check.
+    pub async fn add(
+        &self,
+        topic: &TopicName,
+        schema: &api::Schema,
+        strategy: Strategy,
+    ) -> Result<u64, StoreError> {
+        for _ in 0..ADD_ATTEMPTS {
+            let (known, next) = self.all_and_next(topic).await?;
+            if let Some(version) = version_of(&known, schema) {
+                return Ok(version);
+            }
+            check_new(strategy, &known, schema)?;
+            let record =
+                SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };
+            if self.append(topic, next, record).await? {
+                return Ok(next);
+            }
+        }
+        Err(StoreError::Contended(format!("the schema of topic {topic}")))
+    }
+
+    /// `false` if this version was taken meanwhile.
+    async fn append(&self, topic: &TopicName, next: u64, record: SchemaRecord) -> Result<bool, StoreError> {
+        if usize::try_from(next).is_ok_and(|next| next >= VERSIONS_MAX) {
+            return Err(StoreError::Invalid(format!(
+                "topic {topic} has had {VERSIONS_MAX} schema versions; a new topic begins anew"
+            )));
+        }
+        let value = Bytes::from(record.encode_to_vec());
+        match self.metadata.put(&key(topic, next), value, Expect::Missing).await {
+            Ok(_) => Ok(true),
+            Err(MetadataError::Conflict { .. }) => Ok(false),
+            Err(other) => Err(other.into()),
+        }
+    }
+
+    /// Whether the schema may be added, without adding it.
+    pub async fn check(
+        &self,
+        topic: &TopicName,
+        schema: &api::Schema,
+        strategy: Strategy,
+    ) -> Result<(), StoreError> {
+        let known = self.all(topic).await?;
+        match version_of(&known, schema) {
+            Some(_) => Ok(()),
+            None => check_new(strategy, &known, schema),
+        }
+    }
+
+    /// Whether a consumer may bring this schema. On a topic without any, it becomes the first one if `add` allows.
+    pub async fn check_consumer(
+        &self,
+        topic: &TopicName,
+        schema: &api::Schema,
+        strategy: Strategy,
+        add: bool,
+    ) -> Result<(), StoreError> {
+        let known = self.all(topic).await?;
+        if add && !known.iter().any(tells_the_data) {
+            return self.add(topic, schema, strategy).await.map(drop);
+        }
+        match version_of(&known, schema) {
+            Some(_) => Ok(()),
+            None => Ok(schemas::check_consumer(strategy, &numbered(&known), schema)?),
+        }
+    }
+
+    /// Leaves the topic without a schema, and answers the version that says so. What is stored can still be read by the
+    /// versions before it, unless they are wanted gone.
+    pub async fn delete(&self, topic: &TopicName, with_versions: bool) -> Result<u64, StoreError> {
+        for _ in 0..ADD_ATTEMPTS {
+            let (_, next) = self.all_and_next(topic).await?;
+            let record =
+                SchemaRecord { timestamp_ms: self.clock.unix_ms(), deleted: true, ..Default::default() };
+            if self.append(topic, next, record).await? {
+                if with_versions {
+                    self.remove(topic, next).await?;
+                }
+                return Ok(next);
+            }
+        }
+        Err(StoreError::Contended(format!("the schema of topic {topic}")))
+    }
+
+    /// For a deleted topic: no stored message names a version any more.
+    pub async fn forget(&self, topic: &TopicName) -> Result<(), StoreError> {
+        self.remove(topic, u64::MAX).await
+    }
+
+    /// Removes the records of all versions before this one.
+    async fn remove(&self, topic: &TopicName, end: u64) -> Result<(), StoreError> {
+        let (prefix, end) = (format!("{}/", parent(topic)), key(topic, end));
+        let records = self.metadata.scan(&prefix, None, VERSIONS_MAX).await?.into_iter();
+        for key in records.map(|(key, _)| key).take_while(|key| *key < end) {
+            match self.metadata.delete(&key, Expect::Any).await {
+                Ok(()) | Err(MetadataError::NotFound { .. }) => {}
+                Err(other) => return Err(other.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The version that means the same.
+pub fn version_of(known: &[Numbered], schema: &api::Schema) -> Option<u64> {
+    schemas::version_of(known.iter().map(|(version, record)| (*version, &record.schema)), schema)
+}
+
+fn check_new(strategy: Strategy, known: &[Numbered], schema: &api::Schema) -> Result<(), StoreError> {
+    schemas::validate(schema)?;
+    Ok(schemas::check(strategy, &numbered(known), schema)?)
+}
+
+fn tells_the_data((_, record): &Numbered) -> bool {
+    !schemas::is_of_bytes(&record.schema)
+}
+
+fn numbered(known: &[Numbered]) -> Vec<(u64, &api::Schema)> {
+    known.iter().map(|(version, record)| (*version, &record.schema)).collect()
+}
+
+pub(crate) fn parent(topic: &TopicName) -> String {
+    let base = topic.whole();
+    format!("{SCHEMAS}/{}/{}", base.namespace(), encode(base.local()))
+}
+
+/// Padded, so that key order is version order.
+fn key(topic: &TopicName, version: u64) -> String {
+    format!("{}/{version:020}", parent(topic))
+}
+
+fn decode(key: String, bytes: Bytes) -> Result<Numbered, StoreError> {
+    let version = key.rsplit('/').next().and_then(|text| text.parse().ok());
+    match (version, SchemaRecord::decode(bytes)) {
+        (Some(version), Ok(record)) => Ok((version, record)),
+        (None, _) => Err(StoreError::Corrupt { key, reason: "its name is no version".into() }),
+        (_, Err(error)) => Err(StoreError::Corrupt { key, reason: error.to_string() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use magnetar_common::clock::ManualClock;
+    use magnetar_common::metadata::MemoryStore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_invalid_schema_is_refused_unless_an_earlier_release_has_stored_it() {
+        let registry = SchemaRegistry::new(Arc::new(MemoryStore::new()), ManualClock::new());
+        let topic: TopicName = "persistent://public/default/t".parse().expect("a name");
+        let schema = api::Schema {
+            schema_data: "{".into(),
+            r#type: api::schema::Type::Avro.into(),
+            ..Default::default()
+        };
+        let strategy = Strategy::AlwaysCompatible;
+        let is_invalid = |error| matches!(error, StoreError::Schema(refusal) if refusal.is_invalid());
+        assert!(registry.add(&topic, &schema, strategy).await.is_err_and(is_invalid));
+        assert!(registry.check_consumer(&topic, &schema, strategy, true).await.is_err_and(is_invalid));
+
+        let record = SchemaRecord { schema: schema.clone(), ..Default::default() };
+        assert!(registry.append(&topic, 0, record).await.expect("a write"));
+        assert_eq!(registry.add(&topic, &schema, strategy).await.expect("its version"), 0);
+        registry.check_consumer(&topic, &schema, strategy, true).await.expect("a known schema");
+    }
+}

@@ -1,0 +1,189 @@
+//! The interface by which a wire protocol joins a broker.
+//!
+//! A protocol crate implements [`Protocol`], and the list of protocols in `magnetar-broker` names it. The broker then binds its
+//! ports, terminates TLS, limits its connections and includes its state in deletions. This module must never know a protocol's
+//! frames.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{self, BoxFuture};
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::{Link, Stream};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+
+use crate::config::BrokerConfig;
+use crate::namespace::{Owner, StoreError};
+use crate::service::BrokerService;
+
+/// One wire protocol of a broker.
+///
+/// Every broker has every protocol, including those that have no port: another broker may have stored state for them.
+pub trait Protocol: Send + Sync {
+    /// A lowercase name that is unique among the protocols, such as `kafka`.
+    fn name(&self) -> &'static str;
+
+    /// Returns the ports to bind: at most one without TLS, followed by at most one with it.
+    fn ports(&self, config: &BrokerConfig) -> Vec<Port>;
+
+    /// Runs once with the ports as they were bound, before the broker joins its cluster. Does not run if there are none.
+    fn register<'a>(
+        &'a self,
+        _config: &'a BrokerConfig,
+        _metadata: &'a SharedMetadata,
+        _bound: &'a [Port],
+    ) -> BoxFuture<'a, Result<Registration, StoreError>> {
+        future::ok(Registration::default()).boxed()
+    }
+
+    /// Returns the handler for the connections to the ports. Runs once, after [`Self::register`].
+    fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler>;
+
+    /// Describes the protocol's clients, for the error that a client gets at the wrong port.
+    fn greeting(&self) -> &dyn Greeting;
+
+    /// Returns the protocol's consumer groups, if it stores them apart from the subscriptions of topics.
+    fn groups(&self) -> Option<&dyn Groups> {
+        None
+    }
+}
+
+/// A port that a protocol listens on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Port {
+    /// In a request to bind, 0 means any free port.
+    pub number: u16,
+    pub transport: Transport,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    Plain,
+    Tls,
+    /// TLS, and QUIC on the UDP port of the same number. Each QUIC stream is served like a TCP connection.
+    TlsAndQuic,
+}
+
+/// The result of [`Protocol::register`].
+#[derive(Clone, Debug, Default)]
+pub struct Registration {
+    /// Entries for the `protocols` field of the broker's record, which the other brokers read.
+    pub announced: BTreeMap<String, String>,
+    /// The `host:port` that clients are told to connect to without TLS.
+    pub address: Option<String>,
+    /// The `host:port` that clients are told to connect to with TLS.
+    pub tls_address: Option<String>,
+}
+
+/// Serves the connections of one protocol.
+pub trait ConnectionHandler: Send + Sync {
+    /// Serves one connection until it ends. The client must have logged in by `login_deadline`, a time on the broker's clock.
+    fn serve(self: Arc<Self>, stream: Stream, link: Link, login_deadline: Duration)
+    -> BoxFuture<'static, ()>;
+}
+
+/// Recognizes a protocol's clients by their first bytes, and tells one that connected to the wrong port where to go.
+pub trait Greeting: Send + Sync {
+    /// Returns whether a connection that starts with these bytes, ten at most, comes from a client of this protocol.
+    fn matches(&self, first_bytes: &[u8]) -> bool;
+
+    /// Completes the sentence "this port is for …".
+    fn clients(&self, is_tls: bool) -> &'static str;
+
+    /// Returns a sentence that names the right port. It must not name the host, because the client is not authenticated.
+    fn right_port(&self, broker: &Owner) -> String;
+
+    /// Encodes an error that such a client can show. The result is empty if the protocol has no such frame.
+    fn encode_error(&self, reason: String) -> Vec<u8>;
+}
+
+/// Returns the port of a URL that ends with one, for [`Greeting::right_port`].
+pub fn port_of(url: &str) -> &str {
+    url.rsplit(':').next().unwrap_or_default()
+}
+
+/// Consumer groups that a protocol stores itself. Deletions, the admin API and the metrics reach them through this trait.
+pub trait Groups: Send + Sync {
+    /// Durably deletes, in the whole cluster, the groups and offsets that belong to a deleted namespace or topic.
+    ///
+    /// The caller has marked it as deleted, so that clients cannot store anything new. Idempotent.
+    fn forget<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        deleted: Deleted<'a>,
+    ) -> BoxFuture<'a, Result<(), StoreError>>;
+
+    /// Serves the request that [`Self::forget`] sends to the other brokers.
+    fn serve_purge<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        request: serde_json::Value,
+    ) -> BoxFuture<'a, Result<(), StoreError>>;
+
+    /// Returns the groups that have offsets in a topic or in one partition, or `None` if the topic does not exist.
+    fn of_topic<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>>;
+
+    /// Returns the groups that this broker has in memory, without those whose coordinator does not answer within `timeout`.
+    fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Deleted<'a> {
+    Namespace(&'a NamespaceName),
+    /// A whole topic, or one partition of it.
+    Topic(&'a TopicName),
+}
+
+/// A consumer group and its committed offsets.
+#[derive(Clone, Debug)]
+pub struct Group {
+    pub namespace: NamespaceName,
+    pub name: String,
+    /// The state as the protocol's own tools name it.
+    pub state: &'static str,
+    pub members: usize,
+    /// The offset that is committed for each topic and partition number.
+    pub offsets: BTreeMap<(TopicName, i32), i64>,
+}
+
+/// The result of [`Groups::of_topic`].
+#[derive(Clone, Debug)]
+pub struct TopicGroups {
+    /// The groups that this broker coordinates, with their offsets in the topic only.
+    pub local: Vec<Group>,
+    /// The brokers that coordinate the other groups.
+    pub other_brokers: Vec<Owner>,
+    /// The topic that stores each partition, in the order of their numbers.
+    pub partitions: Vec<TopicName>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum GroupsError {
+    #[error("the groups cannot be read now ({0}); try again")]
+    CoordinatorUnavailable(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl BrokerService {
+    /// Returns the groups of the protocol with this name, if it has any.
+    pub fn groups_of(&self, protocol: &str) -> Option<&dyn Groups> {
+        self.protocols.iter().find(|known| known.name() == protocol)?.groups()
+    }
+
+    /// Calls [`Groups::forget`] for every protocol.
+    pub async fn forget_groups(self: &Arc<Self>, deleted: Deleted<'_>) -> Result<(), StoreError> {
+        for protocol in &self.protocols {
+            if let Some(groups) = protocol.groups() {
+                groups.forget(self, deleted).await?;
+            }
+        }
+        Ok(())
+    }
+}

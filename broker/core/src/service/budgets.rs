@@ -1,0 +1,36 @@
+//! Which budget a received message counts against until it is stored.
+//!
+//! One that waits for a rate may wait for long, so each tenant has a budget of its own for those: it cannot use up that of all.
+
+use std::collections::HashMap;
+use std::sync::{PoisonError, RwLock};
+
+use magnetar_broker_topic::Handle;
+use magnetar_common::budget::ByteBudget;
+
+use super::BrokerService;
+
+/// A tenant's budget is this part of the one that all topics without a rate share.
+const PART: usize = 4;
+
+/// By tenant.
+#[derive(Default)]
+pub(super) struct LimitedBudgets(RwLock<HashMap<String, ByteBudget>>);
+
+impl BrokerService {
+    pub fn budget_for(&self, topic: &Handle) -> ByteBudget {
+        if !topic.is_limited() {
+            return self.publish_budget.clone();
+        }
+        // `domain://tenant/…`
+        let (tenant, budgets) = (topic.name().split('/').nth(2).unwrap_or_default(), &self.limited_budgets.0);
+        if let Some(budget) = budgets.read().unwrap_or_else(PoisonError::into_inner).get(tenant) {
+            return budget.clone();
+        }
+        let mut budgets = budgets.write().unwrap_or_else(PoisonError::into_inner);
+        budgets
+            .entry(tenant.to_owned())
+            .or_insert_with(|| ByteBudget::new(self.publish_budget.limit() / PART))
+            .clone()
+    }
+}

@@ -1,0 +1,204 @@
+//! Partitions are added and inspected, wherever they are served. New ones must have the topic's durable subscriptions before
+//! messages are published to them.
+
+use std::collections::BTreeMap;
+
+use axum::http::Method;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_topic::{StartPosition, TopicError, is_internal_cursor};
+use magnetar_common::topic_name::{TopicName, encode};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+
+use super::BrokerService;
+use super::peers::{PeerAnswer, Unreachable, topic_path};
+use crate::namespace::{LoadError, StoreError};
+
+/// Topics that one call works on at the same time: enough to hide the latency of a ledger, few enough that a call over
+/// a thousand partitions leaves the bookies to others.
+pub const TOPICS_AT_A_TIME: usize = 16;
+
+/// Why a change did not come to its end. It can be repeated.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    #[error(transparent)]
+    Here(#[from] LoadError),
+    #[error(transparent)]
+    Unreachable(#[from] Unreachable),
+    #[error("another broker answers {} {}", .0.status, String::from_utf8_lossy(&.0.body))]
+    Refused(PeerAnswer),
+    #[error("the answer of a partition or segment cannot be understood: {0}")]
+    Stats(#[from] serde_json::Error),
+}
+
+impl ChangeError {
+    /// Whether a topic was not, or no more, where it was looked for.
+    pub(crate) fn has_moved(&self) -> bool {
+        match self {
+            ChangeError::Here(error) => {
+                matches!(error, LoadError::NotServed(_) | LoadError::Topic(TopicError::NotReady(_)))
+            }
+            ChangeError::Refused(answer) => answer.status == 503,
+            ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
+        }
+    }
+
+    /// Returns whether the topic does not exist, here or according to another broker.
+    pub(crate) fn is_not_found(&self) -> bool {
+        match self {
+            ChangeError::Here(error) => matches!(error, LoadError::NotFound(_)),
+            ChangeError::Refused(answer) => answer.status == 404,
+            ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
+        }
+    }
+}
+
+impl From<StoreError> for ChangeError {
+    fn from(error: StoreError) -> Self {
+        ChangeError::Here(error.into())
+    }
+}
+
+impl From<TopicError> for ChangeError {
+    fn from(error: TopicError) -> Self {
+        ChangeError::Here(error.into())
+    }
+}
+
+#[derive(Deserialize)]
+struct Stats {
+    #[serde(default)]
+    publishers: Vec<IgnoredAny>,
+    subscriptions: BTreeMap<String, Subscription>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Subscription {
+    is_durable: bool,
+    #[serde(default)]
+    consumers: Vec<IgnoredAny>,
+    #[serde(default)]
+    subscription_properties: BTreeMap<String, String>,
+}
+
+/// Raises the number of partitions. New ones get the durable subscriptions of partition 0, each from its beginning.
+pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
+    let partitions_max = service.config.max_partitions;
+    let had = service.store.check_growth(topic, partitions, partitions_max).await?;
+    let subscriptions = subscriptions(service, &topic.with_partition(0)).await?;
+    if !subscriptions.is_empty() {
+        create_all(service, topic, had..partitions, &subscriptions).await?;
+    }
+    Ok(service.store.grow_partitions(topic, partitions, partitions_max).await?)
+}
+
+/// Creates those of the partitions that are not there, with what partition 0 has.
+pub async fn create_missed(
+    service: &BrokerService,
+    topic: &TopicName,
+    partitions: u32,
+) -> Result<(), ChangeError> {
+    let subscriptions = subscriptions(service, &topic.with_partition(0)).await?;
+    let mut missed = Vec::new();
+    for partition in 0..partitions {
+        if !service.store.topic_exists(&topic.with_partition(partition)).await? {
+            missed.push(partition);
+        }
+    }
+    create_all(service, topic, missed, &subscriptions).await
+}
+
+async fn create_all(
+    service: &BrokerService,
+    topic: &TopicName,
+    partitions: impl IntoIterator<Item = u32>,
+    subscriptions: &BTreeMap<String, Subscription>,
+) -> Result<(), ChangeError> {
+    stream::iter(partitions)
+        .map(|partition| create_one(service, topic.with_partition(partition), subscriptions))
+        .buffer_unordered(TOPICS_AT_A_TIME)
+        .try_collect()
+        .await
+}
+
+async fn subscriptions(
+    service: &BrokerService,
+    partition: &TopicName,
+) -> Result<BTreeMap<String, Subscription>, ChangeError> {
+    if !service.store.topic_exists(partition).await? {
+        return Ok(BTreeMap::new());
+    }
+    let mut subscriptions = stats(service, partition).await?.subscriptions;
+    subscriptions.retain(|name, subscription| subscription.is_durable && !is_internal_cursor(name));
+    Ok(subscriptions)
+}
+
+/// Returns whether a producer or a consumer is connected to the partition.
+pub(crate) async fn has_clients(service: &BrokerService, partition: &TopicName) -> Result<bool, ChangeError> {
+    if service.ownership.is_owned(partition) && service.topics.get(partition).is_none() {
+        return Ok(false);
+    }
+    match stats(service, partition).await {
+        Ok(stats) => Ok(!stats.publishers.is_empty()
+            || stats.subscriptions.values().any(|subscription| !subscription.consumers.is_empty())),
+        Err(error) if error.is_not_found() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+async fn stats(service: &BrokerService, partition: &TopicName) -> Result<Stats, ChangeError> {
+    let stats = match service.remote_owner(partition).await? {
+        Some(owner) => match service
+            .call_broker(&owner, Method::GET, &format!("{}/stats", topic_path(partition)), "")
+            .await?
+        {
+            answer if answer.is_success() => serde_json::from_slice(&answer.body)?,
+            answer => return Err(ChangeError::Refused(answer)),
+        },
+        None => {
+            let stats = service.topics.get_or_load(partition, false).await?.stats().await?;
+            serde_json::from_value(serde_json::to_value(stats)?)?
+        }
+    };
+    Ok(stats)
+}
+
+async fn create_one(
+    service: &BrokerService,
+    partition: TopicName,
+    subscriptions: &BTreeMap<String, Subscription>,
+) -> Result<(), ChangeError> {
+    if let Some(owner) = service.remote_owner(&partition).await? {
+        let path = topic_path(&partition);
+        let put = async |path: String, body: Value| {
+            let body = body.to_string();
+            let answer = service.call_broker(&owner, Method::PUT, &path, body).await?;
+            match answer.status {
+                200..300 | 409 => Ok(()),
+                _ => Err(ChangeError::Refused(answer)),
+            }
+        };
+        put(path.clone(), json!({})).await?;
+        for (name, subscription) in subscriptions {
+            let name = encode(name);
+            let earliest =
+                json!({ "ledgerId": -1, "entryId": -1, "properties": subscription.subscription_properties });
+            put(format!("{path}/subscription/{name}"), earliest).await?;
+        }
+        return Ok(());
+    }
+    let handle = match service.topics.create(&partition).await {
+        Err(LoadError::Store(StoreError::Exists(_))) => service.topics.get_or_load(&partition, false).await?,
+        created => created?,
+    };
+    for (name, subscription) in subscriptions {
+        let properties = subscription.subscription_properties.clone();
+        match handle.create_subscription(name, StartPosition::Earliest, properties).await {
+            Ok(()) | Err(TopicError::Exists(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}

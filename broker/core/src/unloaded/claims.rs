@@ -1,0 +1,104 @@
+//! Has every bundle with topics served, also when no client asks for them: otherwise their backlogs would not be looked after
+//! when all brokers have restarted.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use axum::http::Method;
+use magnetar_broker_log::trouble::Trouble;
+use magnetar_common::bundles::BundleRange;
+use magnetar_common::layout;
+use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};
+
+use crate::namespace::{Asked, Cluster, Located, StoreError};
+use crate::service::BrokerService;
+
+/// Between two looks of the leader. A bundle without clients may wait that long.
+const EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// After the election, for brokers that start at the same time to have their share.
+const SETTLED: Duration = Duration::from_secs(10);
+
+static UNCLAIMED: Trouble = Trouble::new("have bundles served that nobody asks for");
+
+/// The leader's part; on other brokers it does nothing.
+#[derive(Default)]
+pub(super) struct Claims {
+    /// When this broker, as leader, is to look next.
+    next: Option<Duration>,
+}
+
+impl Claims {
+    pub(super) async fn follow(&mut self, service: &BrokerService) -> Result<(), StoreError> {
+        let Some(cluster) = service.cluster.as_ref().filter(|cluster| cluster.is_leader()) else {
+            self.next = None;
+            return Ok(());
+        };
+        let now = service.clock.now();
+        if now < *self.next.get_or_insert(now + SETTLED) {
+            return Ok(());
+        }
+        self.next = Some(now + EVERY);
+        let owned: HashSet<String> = cluster.owners().await?.into_keys().collect();
+        for namespace in service.store.all_namespaces().await? {
+            // A namespace that fails must not hold up the others.
+            if let Err(error) = claim(service, cluster, &namespace, &owned).await {
+                UNCLAIMED.failed(service.clock.now(), namespace.as_str(), &error);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn claim(
+    service: &BrokerService,
+    cluster: &Cluster,
+    namespace: &NamespaceName,
+    owned: &HashSet<String>,
+) -> Result<(), StoreError> {
+    for topic in unserved(service, cluster, namespace, owned).await? {
+        place(service, &topic).await?;
+    }
+    Ok(())
+}
+
+/// One topic of each bundle that has topics and no owner.
+async fn unserved(
+    service: &BrokerService,
+    cluster: &Cluster,
+    namespace: &NamespaceName,
+    owned: &HashSet<String>,
+) -> Result<Vec<TopicName>, StoreError> {
+    let bundles = cluster.boundaries().get(namespace).await?.bundles;
+    if bundles.all().all(|range| owned.contains(&format!("{namespace}/{range}"))) {
+        return Ok(Vec::new());
+    }
+    let mut found: HashMap<BundleRange, TopicName> = HashMap::new();
+    let mut topics = service.store.scalable_topics(namespace).await?;
+    for scheme in layout::STORED_SCHEMES {
+        let names = service.metadata.children(&layout::managed_ledgers_of(namespace, scheme)).await?;
+        let parse = |name: &String| TopicName::of_scheme(scheme, namespace.clone(), &decode(name)?).ok();
+        topics.extend(names.iter().filter_map(parse));
+    }
+    for topic in topics {
+        let range = bundles.of_hash(topic.bundle_hash());
+        if !owned.contains(&format!("{namespace}/{range}")) {
+            found.entry(range).or_insert(topic);
+        }
+    }
+    Ok(found.into_values().collect())
+}
+
+/// A lookup, as a client makes it.
+async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreError> {
+    if let Located::Ask { broker, authoritative: true } =
+        service.ownership.locate(topic, Asked::default()).await?
+    {
+        let (scheme, namespace, local) = (topic.scheme(), topic.namespace(), encode(topic.local()));
+        let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative=true");
+        if let Err(error) = service.peers.call(&broker, Method::GET, &path, "").await {
+            tracing::debug!(%topic, %error, "have a bundle served");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! The records of a namespace's topics, some at a time: a namespace with many topics costs a request for hundreds of records,
+//! not one or more for each.
+
+use std::collections::BTreeMap;
+
+use magnetar_broker_log::cursor::StoredCursor;
+use magnetar_common::layout;
+use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
+use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
+
+/// Records read at a time. A cursor's may have tens of KiB; most have a hundred bytes.
+const PAGE: usize = 200;
+
+/// What lies in the metadata store of one topic. Cursors that cannot be understood are left out: loading the topic reports them.
+#[derive(Debug, Default)]
+pub(super) struct TopicRecords {
+    /// `None`: only cursors are left, of a topic that was half deleted.
+    pub(super) ledgers: Option<Value>,
+    pub(super) cursors: Vec<StoredCursor>,
+}
+
+impl TopicRecords {
+    pub(super) async fn read(metadata: &SharedMetadata, topic: &TopicName) -> Result<Self, MetadataError> {
+        let key = layout::managed_ledger(&topic.managed_ledger_name());
+        let ledgers = metadata.get(&key).await?;
+        let prefix = format!("{key}/");
+        let found = metadata.scan(&prefix, None, usize::MAX).await?;
+        let cursors =
+            found.into_iter().filter_map(|(key, head)| StoredCursor::new(&key[prefix.len()..], head).ok());
+        Ok(TopicRecords { ledgers, cursors: cursors.collect() })
+    }
+}
+
+/// Reads through a namespace's topics of one scheme.
+pub(super) struct Pages {
+    metadata: SharedMetadata,
+    namespace: NamespaceName,
+    scheme: &'static str,
+    prefix: String,
+    last: Option<String>,
+    /// By their encoded names. `t-1` comes between `t` and the cursors of `t`, so a topic is not complete at once.
+    begun: BTreeMap<String, TopicRecords>,
+    is_over: bool,
+}
+
+impl Pages {
+    pub(super) fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
+        let prefix = format!("{}/", layout::managed_ledgers_of(&namespace, scheme));
+        Pages { metadata, namespace, scheme, prefix, last: None, begun: BTreeMap::new(), is_over: false }
+    }
+
+    /// The topics that the next records complete; `None` after the last one.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<(TopicName, TopicRecords)>>, MetadataError> {
+        if self.is_over {
+            return Ok(None);
+        }
+        let page = self.metadata.scan(&self.prefix, self.last.as_deref(), PAGE).await?;
+        self.is_over = page.is_empty();
+        self.last = page.last().map(|(key, _)| key.clone());
+        for (key, value) in page {
+            let child = &key[self.prefix.len()..];
+            let (topic, cursor) =
+                child.split_once('/').map_or((child, None), |(topic, cursor)| (topic, Some(cursor)));
+            let records = self.begun.entry(topic.to_owned()).or_default();
+            match cursor {
+                None => records.ledgers = Some(value),
+                Some(cursor) => records.cursors.extend(StoredCursor::new(cursor, value).ok()),
+            }
+        }
+        let mut complete = Vec::new();
+        while let Some(first) = self.begun.first_entry() {
+            // '0' follows '/': no cursor of the topic comes after that.
+            let end = format!("{}{}0", self.prefix, first.key());
+            if self.last.as_ref().is_some_and(|last| *last < end) {
+                break;
+            }
+            let (name, records) = first.remove_entry();
+            let topic = decode(&name)
+                .and_then(|local| TopicName::of_scheme(self.scheme, self.namespace.clone(), &local).ok());
+            complete.extend(topic.map(|topic| (topic, records)));
+        }
+        Ok(Some(complete))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use magnetar_common::metadata::{Expect, MemoryStore};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn every_topic_comes_once_and_with_all_of_its_cursors() {
+        let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+        let put = async |key: String| _ = metadata.put(&key, "x".into(), Expect::Missing).await.unwrap();
+        let mut expected = BTreeMap::new();
+        for n in 0..150 {
+            for suffix in ["", "-partition-0", ".x", "a", "é"] {
+                let topic: TopicName = format!("persistent://a/b/t{n}{suffix}").parse().unwrap();
+                let name = topic.managed_ledger_name();
+                put(layout::managed_ledger(&name)).await;
+                for cursor in 0..n % 4 {
+                    put(layout::cursor(&name, &format!("s/{cursor}"))).await;
+                }
+                expected.insert(topic, n % 4);
+            }
+        }
+        put(layout::managed_ledger("a/bc/persistent/other")).await;
+        let mut pages =
+            Pages::new(Arc::clone(&metadata), NamespaceName::new("a", "b").unwrap(), "persistent");
+        let mut found = BTreeMap::new();
+        while let Some(topics) = pages.next().await.unwrap() {
+            for (topic, records) in topics {
+                assert!(records.ledgers.is_some());
+                assert_eq!(found.insert(topic, records.cursors.len()), None);
+            }
+        }
+        assert_eq!(found, expected);
+    }
+}

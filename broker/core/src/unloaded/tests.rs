@@ -1,0 +1,120 @@
+//! What a topic's records tell, as its last owner left them.
+
+use std::time::Duration;
+
+use magnetar_broker_log::cursor::{Cursor, CursorStore};
+use magnetar_broker_log::managed_ledger::test_cluster::{Cluster, NAME, append, small_ledgers};
+use magnetar_broker_log::managed_ledger::{MlConfig, Retention};
+use magnetar_broker_topic::policies::{AgeQuota, QuotaAction, StorageQuota, TopicPolicies};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::Position;
+
+use super::figures::{Figures, SubscriptionFigures};
+use super::records::TopicRecords;
+use super::stored_topic::{Due, StoredTopic};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Thirty entries in three ledgers, closed.
+async fn topic(cluster: &Cluster) -> Vec<Position> {
+    let mut positions = Vec::new();
+    for round in 0..3 {
+        let mut ml = cluster.open(MlConfig::default()).await;
+        positions.extend(append(&mut ml, round * 10..(round + 1) * 10).await);
+        ml.close().await.expect("closed");
+    }
+    positions
+}
+
+async fn subscribe(cluster: &Cluster, name: &str, acked: Position) {
+    let (snapshot, config) = (Cursor::new(acked.into()).snapshot(), MlConfig::default());
+    let created = CursorStore::create(&cluster.env, &config, NAME, name, snapshot, Default::default());
+    drop(created.await.expect("a cursor"));
+}
+
+async fn look(cluster: &Cluster) -> StoredTopic {
+    let topic: TopicName = "persistent://public/default/topic".parse().expect("a name");
+    let records = TopicRecords::read(&cluster.env.metadata, &topic).await.expect("records");
+    StoredTopic::new(topic.as_str(), &records.ledgers.expect("a topic"), &records.cursors)
+        .expect("a stored topic")
+}
+
+#[tokio::test]
+async fn records_tell_backlogs_and_what_is_due_without_opening_anything() {
+    let cluster = Cluster::start().await;
+    let positions = topic(&cluster).await;
+    subscribe(&cluster, "ahead", positions[27]).await;
+    subscribe(&cluster, "behind", positions[9]).await;
+    let stored = look(&cluster).await;
+    let backlog = |name: &str, backlog| SubscriptionFigures { name: name.into(), backlog };
+    let Figures { storage_bytes, backlog_bytes, subscriptions, .. } = stored.figures().expect("figures");
+    assert_eq!(*subscriptions, [backlog("ahead", 2), backlog("behind", 20)]);
+    assert!(backlog_bytes > 0 && backlog_bytes < storage_bytes);
+
+    let now_ms = cluster.env.clock.unix_ms();
+    let kept = Retention { time: Some(HOUR), size_bytes: None };
+    let quota = |bytes, action| Some(StorageQuota { bytes, action });
+    let due = |policies: TopicPolicies| stored.due(&policies, None, now_ms, now_ms);
+    let soon =
+        |due: Due| matches!(due, Due::At(at) if at > now_ms && at <= now_ms + HOUR.as_millis() as u64 + 1);
+    assert_eq!(due(TopicPolicies::default()), Due::At(now_ms), "the first ledger has been read by both");
+    let keeps = TopicPolicies { retention: kept, ..Default::default() };
+    assert!(soon(due(keeps.clone())), "it goes when its time is over");
+    let for_ever =
+        TopicPolicies { retention: Retention { time: None, size_bytes: None }, ..Default::default() };
+    assert_eq!(due(for_ever.clone()), Due::Never);
+    assert!(soon(due(TopicPolicies { message_ttl: Some(HOUR), ..for_ever.clone() })));
+    let old = AgeQuota { age: HOUR, action: QuotaAction::HoldProducers };
+    assert_eq!(
+        due(TopicPolicies { age_quota: Some(old), ..for_ever.clone() }),
+        Due::Never,
+        "nobody produces"
+    );
+    let evicts = TopicPolicies { storage_quota: quota(1, QuotaAction::Evict), ..for_ever.clone() };
+    assert_eq!(due(evicts), Due::At(now_ms));
+    assert_eq!(
+        due(TopicPolicies { storage_quota: quota(1 << 20, QuotaAction::Evict), ..for_ever }),
+        Due::Never
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn what_nobody_subscribes_to_stays_and_what_was_not_closed_has_to_be_opened() {
+    let cluster = Cluster::start().await;
+    let positions = topic(&cluster).await;
+    let now_ms = cluster.env.clock.unix_ms();
+    let due = async || look(&cluster).await.due(&TopicPolicies::default(), None, now_ms, now_ms);
+    let mut ml = cluster.open(small_ledgers()).await;
+    ml.trim(None);
+    ml.close().await.expect("closed");
+    assert_eq!(due().await, Due::Never, "its last ledger is for who comes");
+    subscribe(&cluster, "s", positions[29]).await;
+    assert_eq!(due().await, Due::At(now_ms), "it has been read by everybody");
+    let mut ml = cluster.open(small_ledgers()).await;
+    append(&mut ml, 30..31).await;
+    assert_eq!(due().await, Due::Unknown);
+    assert_eq!(look(&cluster).await.figures(), None);
+    drop(ml);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn retention_of_the_last_ledger_and_compaction_are_due_without_a_subscription() {
+    let cluster = Cluster::start().await;
+    topic(&cluster).await;
+    let mut ml = cluster.open(small_ledgers()).await;
+    ml.trim(None);
+    ml.close().await.expect("closed");
+    let (stored, now_ms) = (look(&cluster).await, cluster.env.clock.unix_ms());
+    let kept =
+        TopicPolicies { retention: Retention { time: Some(HOUR), size_bytes: None }, ..Default::default() };
+    assert!(matches!(stored.due(&kept, None, now_ms, now_ms), Due::At(at) if at > now_ms));
+
+    let threshold = |bytes| TopicPolicies { compaction_threshold: Some(bytes), ..Default::default() };
+    assert_eq!([1, 1 << 20].map(|bytes| stored.compaction_ms(&threshold(bytes), None)), [Some(0), None]);
+    let own = serde_json::json!({"kafka": {"configs": {"cleanup.policy": "compact", "max.compaction.lag.ms": "500"}}});
+    let lagged = TopicPolicies::new(&Default::default(), own.as_object().expect("an object"));
+    assert_eq!(stored.compaction_ms(&lagged, Some(now_ms)), Some(now_ms + 500));
+    cluster.stop().await;
+}

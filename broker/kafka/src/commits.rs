@@ -1,0 +1,281 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete: how far a group has come.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::offset_commit_request::{
+    OffsetCommitRequestData, OffsetCommitRequestPartition,
+};
+use magnetar_proto::kafka::messages::offset_commit_response::{
+    OffsetCommitResponseData, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use magnetar_proto::kafka::messages::offset_delete_request::OffsetDeleteRequestData;
+use magnetar_proto::kafka::messages::offset_delete_response::{
+    OffsetDeleteResponseData, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use magnetar_proto::kafka::messages::offset_fetch_request::OffsetFetchRequestData;
+use magnetar_proto::kafka::messages::offset_fetch_response::*;
+use magnetar_proto::kafka::{Code, Text, text};
+
+use super::context::{Context, RECENT, Use};
+use super::refusal::{Refusal, TRY_AGAIN, told};
+use crate::group_requests::{non_empty, who};
+use crate::groups::{Committed, Coordinator, Partition};
+
+/// Kafka's own limit.
+const METADATA_BYTES_MAX: usize = 4_096;
+
+/// Partitions by the name of their topic.
+type Asked = Vec<(Text, Vec<i32>)>;
+
+/// How much an OffsetFetch names.
+pub(super) fn named(request: &OffsetFetchRequestData) -> usize {
+    let of_one = request.topics.iter().flatten().map(|topic| &topic.partition_indexes);
+    let of_groups = request
+        .groups
+        .iter()
+        .flat_map(|group| group.topics.iter().flatten())
+        .map(|topic| &topic.partition_indexes);
+    request.groups.len() + of_one.chain(of_groups).map(|numbers| numbers.len().max(1)).sum::<usize>()
+}
+
+fn code(refusal: Refusal) -> Code {
+    refusal.again_as(Code::CoordinatorLoadInProgress).code
+}
+
+impl Context {
+    pub(super) async fn commit_offsets(
+        &self,
+        request: OffsetCommitRequestData,
+        header: &Header,
+    ) -> OffsetCommitResponseData {
+        let (mut offsets, mut topics) = (Vec::new(), Vec::new());
+        // Versions 2 to 4 have the field. As in Kafka, every value but -1 counts from now.
+        let expires_ms = (header.version <= 4 && request.retention_time_ms != -1)
+            .then(|| self.service.clock.unix_ms().saturating_add_signed(request.retention_time_ms));
+        let found = self.coordinator_for_write(request.group_id.as_str()).await;
+        for topic in request.topics {
+            let mut partitions = Vec::new();
+            for asked in &topic.partitions {
+                let checked = match &found {
+                    Ok((coordinator, _)) => self
+                        .committed(coordinator, topic.name.as_str(), asked, expires_ms)
+                        .await
+                        .map(|offset| offsets.push(offset)),
+                    Err(refusal) => Err(refusal.clone()),
+                };
+                let error_code = checked.map_or_else(code, |()| Code::None).code();
+                partitions.push(OffsetCommitResponsePartition {
+                    partition_index: asked.partition_index,
+                    error_code,
+                    ..Default::default()
+                });
+            }
+            topics.push(OffsetCommitResponseTopic { name: topic.name, partitions, ..Default::default() });
+        }
+        let who = who(
+            &request.member_id,
+            request.group_instance_id.as_ref(),
+            request.generation_id_or_member_epoch,
+        );
+        if let Ok((coordinator, group)) = found
+            && let Err(refused) = coordinator.commit(group, who, offsets).await
+        {
+            let taken = topics
+                .iter_mut()
+                .flat_map(|topic| &mut topic.partitions)
+                .filter(|partition| partition.error_code == 0);
+            taken.for_each(|partition| partition.error_code = refused.code());
+        }
+        OffsetCommitResponseData { topics, ..Default::default() }
+    }
+
+    async fn committed(
+        &self,
+        coordinator: &Coordinator,
+        name: &str,
+        asked: &OffsetCommitRequestPartition,
+        expires_ms: Option<u64>,
+    ) -> Result<(Partition, Committed), Refusal> {
+        let age_max = RECENT.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
+        let (topic, _) = self.partition_within(name, asked.partition_index, Use::Consume, age_max).await?;
+        let metadata = asked.committed_metadata.as_ref().map_or("", Text::as_str);
+        if metadata.len() > METADATA_BYTES_MAX {
+            return Err(Code::OffsetMetadataTooLarge.into());
+        }
+        let (offset, leader_epoch, at_ms) =
+            (asked.committed_offset, asked.committed_leader_epoch, self.service.clock.unix_ms());
+        Ok((
+            (topic.name, asked.partition_index),
+            Committed {
+                offset,
+                leader_epoch,
+                metadata: metadata.into(),
+                at_ms,
+                expires_ms,
+                topic_id: topic.id,
+            },
+        ))
+    }
+
+    /// Version 8 brought several groups, with types of their own.
+    pub(super) async fn fetch_offsets(
+        &self,
+        request: OffsetFetchRequestData,
+        header: &Header,
+    ) -> OffsetFetchResponseData {
+        if header.version >= 8 {
+            let (mut groups, mut seen) = (Vec::new(), HashSet::new());
+            for group in request.groups {
+                let asked = group.topics.map(|topics| {
+                    topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+                });
+                // All offsets of one group, again and again, would make a small request a huge answer.
+                if asked.is_some() || seen.insert(group.group_id.clone()) {
+                    let found = self.offsets(group.group_id.as_str(), asked).await;
+                    let error_code = told(&found).0;
+                    groups.push(OffsetFetchResponseGroup {
+                        group_id: group.group_id,
+                        error_code,
+                        topics: found.unwrap_or_default(),
+                        ..Default::default()
+                    });
+                }
+            }
+            return OffsetFetchResponseData { groups, ..Default::default() };
+        }
+        let asked: Option<Asked> = request
+            .topics
+            .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
+        let found = self.offsets(request.group_id.as_str(), asked.clone()).await;
+        let error_code = told(&found).0;
+        // Version 1 has no code but those of partitions.
+        let refused = |(name, numbers): (Text, Vec<i32>)| {
+            topic_of(name, numbers.into_iter().map(|number| partition_of(number, error_code, None)))
+        };
+        let found = found.unwrap_or_else(|_| asked.into_iter().flatten().map(refused).collect());
+        let partition = |newer: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
+            partition_index: newer.partition_index,
+            committed_offset: newer.committed_offset,
+            committed_leader_epoch: newer.committed_leader_epoch,
+            metadata: newer.metadata,
+            error_code: newer.error_code,
+            ..Default::default()
+        };
+        let topics = found.into_iter().map(|topic| OffsetFetchResponseTopic {
+            name: topic.name,
+            partitions: topic.partitions.into_iter().map(partition).collect(),
+            ..Default::default()
+        });
+        OffsetFetchResponseData { error_code, topics: topics.collect(), ..Default::default() }
+    }
+
+    /// Of these partitions, or all that the caller may see.
+    async fn offsets(
+        &self,
+        group: &str,
+        asked: Option<Asked>,
+    ) -> Result<Vec<OffsetFetchResponseTopics>, Refusal> {
+        let (coordinator, group) = self.coordinator(group).await?;
+        let (offsets, is_all) = (coordinator.offsets(group).await?, asked.is_none());
+        let asked = asked.unwrap_or_else(|| {
+            let mut all = BTreeMap::<_, Vec<_>>::new();
+            offsets
+                .keys()
+                .for_each(|(topic, number)| all.entry(self.spelled(topic)).or_default().push(*number));
+            all.into_iter().map(|(name, numbers)| (text(name), numbers)).collect()
+        });
+        let mut topics = Vec::new();
+        for (name, numbers) in asked {
+            let (topic, refused) = match self.described(name.as_str(), Use::See, RECENT).await {
+                Ok(topic) => (Some(topic), Code::None),
+                // To say that there is no offset would send the consumer to the beginning or the end.
+                Err(Refusal { code: TRY_AGAIN | Code::UnknownServerError, .. }) => {
+                    return Err(Code::CoordinatorLoadInProgress.into());
+                }
+                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {
+                    (None, Code::TopicAuthorizationFailed)
+                }
+                Err(_) => (None, Code::None),
+            };
+            let committed = |number| {
+                let topic = topic.as_ref()?;
+                offsets.get(&(topic.name.clone(), number)).filter(|committed| committed.topic_id == topic.id)
+            };
+            let numbers = BTreeSet::from_iter(numbers)
+                .into_iter()
+                .filter(|number| !is_all || committed(*number).is_some());
+            topics.push(topic_of(
+                name,
+                numbers.map(|number| partition_of(number, refused.code(), committed(number))),
+            ));
+        }
+        topics.retain(|topic| !is_all || !topic.partitions.is_empty());
+        Ok(topics)
+    }
+
+    pub(super) async fn delete_offsets(
+        &self,
+        request: OffsetDeleteRequestData,
+        _: &Header,
+    ) -> OffsetDeleteResponseData {
+        let delete = async {
+            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
+            let mut topics = Vec::new();
+            for topic in &request.topics {
+                let numbers = || topic.partitions.iter().map(|partition| partition.partition_index);
+                let codes = match self.described(topic.name.as_str(), Use::Consume, RECENT).await {
+                    Ok(found) => {
+                        coordinator
+                            .delete_offsets(
+                                group.clone(),
+                                numbers().map(|number| (found.name.clone(), number)).collect(),
+                            )
+                            .await?
+                    }
+                    Err(refusal) => vec![code(refusal); topic.partitions.len()],
+                };
+                let partitions =
+                    numbers().zip(codes).map(|(partition_index, code)| OffsetDeleteResponsePartition {
+                        partition_index,
+                        error_code: code.code(),
+                        ..Default::default()
+                    });
+                topics.push(OffsetDeleteResponseTopic {
+                    name: topic.name.clone(),
+                    partitions: partitions.collect(),
+                    ..Default::default()
+                });
+            }
+            Ok(topics)
+        };
+        let deleted = self.audited("OffsetDelete", request.group_id.as_str(), delete).await;
+        OffsetDeleteResponseData {
+            error_code: told(&deleted).0,
+            topics: deleted.unwrap_or_default(),
+            ..Default::default()
+        }
+    }
+}
+
+fn topic_of(
+    name: Text,
+    partitions: impl Iterator<Item = OffsetFetchResponsePartitions>,
+) -> OffsetFetchResponseTopics {
+    OffsetFetchResponseTopics { name, partitions: partitions.collect(), ..Default::default() }
+}
+
+fn partition_of(
+    partition_index: i32,
+    error_code: i16,
+    committed: Option<&Committed>,
+) -> OffsetFetchResponsePartitions {
+    OffsetFetchResponsePartitions {
+        partition_index,
+        committed_offset: committed.map_or(-1, |committed| committed.offset),
+        committed_leader_epoch: committed.map_or(-1, |committed| committed.leader_epoch),
+        metadata: Some(text(committed.map_or("", |committed| &committed.metadata))),
+        error_code,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,269 @@
+//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Topics have a configuration; a broker's is read-only.
+
+use std::time::Duration;
+
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_log::managed_ledger::Retention;
+use magnetar_broker_topic::policies::cleanup::Setting;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::describe_configs_request::DescribeConfigsRequestData;
+use magnetar_proto::kafka::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResponseData, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use magnetar_proto::kafka::messages::{
+    alter_configs_request, alter_configs_response, incremental_alter_configs_request,
+    incremental_alter_configs_response,
+};
+use magnetar_proto::kafka::{Code, text};
+use serde_json::{Map, Value};
+
+use super::context::{Context, RECENT, Use};
+use super::refusal::{Refusal, told};
+use super::settings::{self, Configs, ForProducers, InForce, KNOWN, Kind};
+
+/// Kinds of resources.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+/// Where a value comes from.
+const OF_TOPIC: i8 = 1;
+const OF_BROKER: i8 = 4;
+const DEFAULT: i8 = 5;
+
+/// What is done to a value.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+/// An operation, a name and a value.
+type Change = (i8, String, Option<String>);
+
+/// Every setting of a topic.
+pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
+    let row = |(Setting { name, default }, kind): (Setting, Kind)| DescribeConfigsResourceResult {
+        name: text(name),
+        value: Some(text(configs.get(name).map_or(default, String::as_str))),
+        config_source: if configs.contains_key(name) { OF_TOPIC } else { DEFAULT },
+        config_type: match kind {
+            Kind::Flag => 1,
+            Kind::OneOf(_) => 2,
+            Kind::Int(..) | Kind::GzipLevel => 3,
+            Kind::Long(_) => 5,
+            Kind::Ratio => 6,
+            Kind::List(_) => 7,
+        },
+        ..Default::default()
+    };
+    KNOWN.map(row).into()
+}
+
+impl Context {
+    pub(super) async fn for_producers(&self, topic: &TopicName) -> Result<ForProducers, StoreError> {
+        let policies = &self.service.policies;
+        Ok(ForProducers::new(&settings::stored(&*policies.own(topic).await?), &policies.of(topic).await?))
+    }
+
+    /// Returns the topic's own policies and its namespace's retention. The former are not cached: another broker may have just
+    /// changed them.
+    pub(super) async fn policies_of(
+        &self,
+        topic: &TopicName,
+    ) -> Result<(Map<String, Value>, Retention), StoreError> {
+        let own = self.service.store.topic_policies(topic).await?.unwrap_or_default();
+        Ok((own, self.service.policies.with_own(topic, &Map::new()).await?.retention))
+    }
+
+    pub(super) async fn describe_configs(
+        &self,
+        request: DescribeConfigsRequestData,
+        _: &Header,
+    ) -> DescribeConfigsResponseData {
+        let mut results = Vec::new();
+        for resource in request.resources {
+            let found = self.describe_resource(resource.resource_type, resource.resource_name.as_str()).await;
+            let found = found.map_err(|refusal| refusal.again_as(Code::RequestTimedOut));
+            let ((error_code, error_message), mut configs) = (told(&found), found.unwrap_or_default());
+            configs.retain(|row| {
+                resource
+                    .configuration_keys
+                    .as_ref()
+                    .is_none_or(|keys| keys.is_empty() || keys.contains(&row.name))
+            });
+            for row in configs.iter_mut().filter(|_| request.include_synonyms) {
+                row.synonyms.push(DescribeConfigsSynonym {
+                    name: row.name.clone(),
+                    value: row.value.clone(),
+                    source: row.config_source,
+                    ..Default::default()
+                });
+            }
+            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
+            results.push(DescribeConfigsResult {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+                configs,
+                ..Default::default()
+            });
+        }
+        DescribeConfigsResponseData { results, ..Default::default() }
+    }
+
+    async fn describe_resource(
+        &self,
+        kind: i8,
+        name: &str,
+    ) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+        let of_broker = |(name, value): (&str, String)| DescribeConfigsResourceResult {
+            name: text(name),
+            value: Some(text(value)),
+            read_only: true,
+            config_source: OF_BROKER,
+            // Text.
+            config_type: 2,
+            ..Default::default()
+        };
+        let (front, config) = (&self.front, &self.service.config);
+        match kind {
+            TOPIC => {
+                let (own, inherited) =
+                    self.policies_of(&self.described(name, Use::See, RECENT).await?.name).await?;
+                let InForce { own, inherited } = settings::in_force(&own, inherited);
+                let mut rows = rows(&own);
+                for row in &mut rows {
+                    if let Some(value) = inherited.get(row.name.as_str()) {
+                        (row.value, row.config_source) = (Some(text(value.as_str())), OF_BROKER);
+                    }
+                }
+                Ok(rows)
+            }
+            BROKER if name.is_empty() => Ok(Vec::new()),
+            BROKER => Ok([
+                ("broker.id", front.node.id.to_string()),
+                ("advertised.listeners", self.listener()),
+                ("num.partitions", front.config.partitions.to_string()),
+                ("auto.create.topics.enable", config.auto_create_topics.to_string()),
+                ("default.replication.factor", "1".into()),
+                ("delete.topic.enable", "true".into()),
+            ]
+            .map(of_broker)
+            .into()),
+            _ => Err(Refusal::new(Code::InvalidRequest, "only topics and brokers have a configuration")),
+        }
+    }
+
+    /// What is not named goes back to its default.
+    pub(super) async fn alter_configs(
+        &self,
+        request: alter_configs_request::AlterConfigsRequestData,
+        _: &Header,
+    ) -> alter_configs_response::AlterConfigsResponseData {
+        use alter_configs_response::{AlterConfigsResourceResponse, AlterConfigsResponseData};
+        let mut responses = Vec::new();
+        for resource in request.resources {
+            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
+            let set = resource
+                .configs
+                .into_iter()
+                .filter_map(|config| Some((SET, config.name.to_string(), Some(config.value?.to_string()))));
+            let changes =
+                KNOWN.iter().map(|(setting, _)| (DELETE, setting.name.to_owned(), None)).chain(set).collect();
+            let (error_code, error_message) = told(
+                &self.alter(resource_type, resource_name.as_str(), changes, request.validate_only).await,
+            );
+            responses.push(AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+                ..Default::default()
+            });
+        }
+        AlterConfigsResponseData { responses, ..Default::default() }
+    }
+
+    pub(super) async fn change_configs(
+        &self,
+        request: incremental_alter_configs_request::IncrementalAlterConfigsRequestData,
+        _: &Header,
+    ) -> incremental_alter_configs_response::IncrementalAlterConfigsResponseData {
+        use incremental_alter_configs_response::{
+            AlterConfigsResourceResponse, IncrementalAlterConfigsResponseData,
+        };
+        let mut responses = Vec::new();
+        for resource in request.resources {
+            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
+            let changes = resource.configs.into_iter().map(|config| {
+                (
+                    config.config_operation,
+                    config.name.to_string(),
+                    config.value.map(|value| value.to_string()),
+                )
+            });
+            let (error_code, error_message) = told(
+                &self
+                    .alter(resource_type, resource_name.as_str(), changes.collect(), request.validate_only)
+                    .await,
+            );
+            responses.push(AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+                ..Default::default()
+            });
+        }
+        IncrementalAlterConfigsResponseData { responses, ..Default::default() }
+    }
+
+    async fn alter(&self, kind: i8, name: &str, changes: Vec<Change>, is_trial: bool) -> Result<(), Refusal> {
+        let alter = async {
+            if kind != TOPIC {
+                return Err(Refusal::new(
+                    Code::InvalidRequest,
+                    "only a topic's configuration is changed this way; see `magnetar admin brokers`",
+                ));
+            }
+            let topic = self.described(name, Use::Administer, Duration::ZERO).await?.name;
+            let (mut own, inherited) = self.policies_of(&topic).await?;
+            let change = |own: &mut Map<String, Value>| {
+                settings::change(own, inherited, |configs| {
+                    changes.iter().try_for_each(|change| apply(configs, change.clone()))
+                })
+            };
+            let mut outcome = change(&mut own);
+            if outcome.is_ok() && !is_trial {
+                // Each attempt starts from the record that it replaces, so that concurrent changes all hold.
+                self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
+            }
+            outcome
+        };
+        self.audited("AlterConfigs", name, alter).await
+    }
+}
+
+fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), Refusal> {
+    let (Setting { default, .. }, kind) = settings::known(&name)?;
+    let had = configs.remove(&name).unwrap_or_else(|| default.into());
+    let value = match (operation, value, kind) {
+        (DELETE, ..) => return Ok(()),
+        (SET, Some(value), _) => value,
+        (APPEND | SUBTRACT, Some(value), Kind::List(_)) => {
+            let others =
+                settings::items(&had).filter(|item| settings::items(&value).all(|named| named != *item));
+            Vec::from_iter(others.chain(settings::items(&value).filter(|_| operation == APPEND))).join(",")
+        }
+        _ => {
+            return Err(Refusal::new(
+                Code::InvalidConfig,
+                format!("{name} needs a value, and only lists are appended to"),
+            ));
+        }
+    };
+    settings::check(&name, &value)?;
+    configs.insert(name, value);
+    Ok(())
+}

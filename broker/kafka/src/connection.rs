@@ -1,0 +1,367 @@
+//! One client's connection: frames in, admission, answers out.
+//!
+//! Several Produce requests may wait for their bookies at once. Any other request is served when those before it are answered,
+//! and nothing is read meanwhile.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::future::BoxFuture;
+use magnetar_broker_core::access::Login;
+use magnetar_broker_core::service;
+use magnetar_common::budget::Ticket;
+use magnetar_common::clock::SharedClock;
+use magnetar_common::net::{Link, Stream, vectored};
+use magnetar_common::shutdown::Signal;
+use magnetar_proto::kafka::frame::{Header, LENGTH_BYTES, RequestError};
+use magnetar_proto::kafka::messages::{
+    api_versions_response, sasl_authenticate_request, sasl_authenticate_response, sasl_handshake_request,
+    sasl_handshake_response,
+};
+use magnetar_proto::kafka::{Api, Code, ProtocolError, produce, text};
+use tokio::io::AsyncReadExt;
+
+use super::context::Context;
+use super::fetch::Fetching;
+use super::produce::Producing;
+use super::refusal::{Refusal, told};
+use super::sasl::{Claim, MECHANISMS, Mechanism};
+use super::{Front, NAMED_MAX};
+
+/// Of a frame: a stranger's, in which the longest token fits; a Produce, as in Kafka; any other, which takes up to forty times
+/// that once it is decoded.
+const STRANGER_BYTES_MAX: usize = 24 << 10;
+const PRODUCE_BYTES_MAX: usize = 100 << 20;
+const OTHER_BYTES_MAX: usize = 1 << 20;
+
+/// A larger frame is received only while there is memory for it.
+const LARGE_FRAME_BYTES: usize = 256 << 10;
+const READ_BYTES: usize = 32 << 10;
+const READ_BYTES_MIN: usize = 4 << 10;
+/// A frame's length reserves no more than this, or than what has come of it.
+const RESERVED_BYTES_MAX: usize = 2 << 20;
+
+/// Kafka's own limit for a connection that says nothing.
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// For a large frame to arrive and for an answer to leave: both hold memory that all clients share.
+const TRANSFER_MAX: Duration = Duration::from_secs(60);
+/// Times are looked at this often.
+const TICK: Duration = Duration::from_secs(5);
+
+/// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum End {
+    #[error(transparent)]
+    Gone(#[from] io::Error),
+    /// The broker does not go on with it.
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
+impl From<ProtocolError> for End {
+    fn from(error: ProtocolError) -> Self {
+        End::Request(error.into())
+    }
+}
+
+/// Ends the connection.
+struct Closer(Signal);
+
+impl service::Connection for Closer {
+    fn close(&self) {
+        self.0.give();
+    }
+
+    fn abort(&self) {
+        self.0.give();
+    }
+
+    /// The protocol has no ping.
+    fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(self.0.is_given()))
+    }
+}
+
+/// Serves a connection until it ends. With authentication it must be admitted by `deadline`, on the broker's clock.
+pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadline: Duration) {
+    let (service, closed) = (Arc::clone(&front.service), Signal::new());
+    let id = service.connections.next_id();
+    let _registered = service.connections.register(id, Closer(closed.clone()));
+    let mut connection = Connection {
+        producing: Producing::new(id, link.peer.clone()),
+        fetching: Fetching::default(),
+        heard_at: service.clock.now(),
+        link: link.clone(),
+        front,
+        stream,
+        buffer: BytesMut::new(),
+        large_frame: None,
+        out: BytesMut::new(),
+        sasl: None,
+        admitted: None,
+    };
+    let end = tokio::select! {
+        biased;
+        () = closed.given() => return,
+        () = link.overdue(service.clock.sleep(deadline.saturating_sub(service.clock.now()))) => End::Refused("not authenticated in time".into()),
+        Err(end) = connection.run() => end,
+    };
+    match end {
+        End::Gone(reason) => tracing::debug!(peer = link.peer, %reason, "a connection of Kafka's ended"),
+        End::Refused(reason) => tracing::info!(peer = link.peer, reason, "closing a connection of Kafka's"),
+        End::Request(reason) => {
+            tracing::warn!(peer = link.peer, %reason, "closing a connection that broke Kafka's protocol")
+        }
+    }
+}
+
+struct Connection {
+    front: Arc<Front>,
+    link: Link,
+    stream: Stream,
+    buffer: BytesMut,
+    /// For the one that is being received, with the time at which it began.
+    large_frame: Option<(Ticket, Duration)>,
+    heard_at: Duration,
+    /// Answers that have not left yet.
+    out: BytesMut,
+    /// After a handshake; with whether its message comes as a bare frame, as in version 0.
+    sasl: Option<(Mechanism, bool)>,
+    /// With the end of its credentials, in ms since 1970.
+    admitted: Option<(Arc<Context>, Option<u64>)>,
+    producing: Producing,
+    fetching: Fetching,
+}
+
+impl Connection {
+    async fn run(&mut self) -> Result<std::convert::Infallible, End> {
+        let clock = Arc::clone(&self.front.service.clock);
+        let mut tick = clock.sleep(TICK);
+        loop {
+            while !self.producing.is_full()
+                && let Some(frame) = self.take_frame().await?
+            {
+                let served = self.on_frame(frame).await;
+                if served.is_err() {
+                    // The answer says why.
+                    self.flush().await?;
+                }
+                served?;
+                self.heard_at = clock.now();
+                tokio::task::consume_budget().await;
+            }
+            let was_full = self.producing.is_full();
+            self.producing.answer(&mut self.out)?;
+            self.flush().await?;
+            if was_full && !self.producing.is_full() {
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = self.producing.hear() => {}
+                () = &mut tick => {
+                    tick = clock.sleep(TICK);
+                    self.on_tick(clock.now())?;
+                }
+                read = self.stream.reader.read_buf(&mut self.buffer), if !was_full => if read? == 0 {
+                    return Err(End::Gone(io::ErrorKind::UnexpectedEof.into()));
+                },
+            }
+        }
+    }
+
+    fn on_tick(&mut self, now: Duration) -> Result<(), End> {
+        self.producing.on_tick(now);
+        self.fetching.on_tick(now);
+        match &self.large_frame {
+            Some((_, since)) if now > *since + TRANSFER_MAX => {
+                Err(End::Refused("a large request comes too slowly".into()))
+            }
+            _ if now > self.heard_at + IDLE_MAX => Err(End::Gone(io::ErrorKind::TimedOut.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// The next frame without its length; or else makes room for more of it.
+    async fn take_frame(&mut self) -> Result<Option<Bytes>, End> {
+        let mut missing = 0;
+        if let Some(&[a, b, c, d, key, key_low]) = self.buffer.first_chunk() {
+            let size = u32::from_be_bytes([a, b, c, d]) as usize;
+            let max = match i16::from_be_bytes([key, key_low]) {
+                _ if !self.link.admitted.is_given() && size > STRANGER_BYTES_MAX => {
+                    // A client with a certificate need not sign in.
+                    self.context().await?;
+                    return Box::pin(self.take_frame()).await;
+                }
+                key if key == Api::Produce as i16 => PRODUCE_BYTES_MAX,
+                _ => OTHER_BYTES_MAX,
+            };
+            if size > max {
+                return Err(End::Refused(format!("a request of {size} bytes exceeds the limit of {max}")));
+            }
+            missing = (LENGTH_BYTES + size).saturating_sub(self.buffer.len());
+            if missing == 0 {
+                self.buffer.advance(LENGTH_BYTES);
+                self.large_frame = None;
+                return Ok(Some(self.buffer.split_to(size).freeze()));
+            }
+            if size > LARGE_FRAME_BYTES && self.large_frame.is_none() {
+                self.large_frame =
+                    Some((self.front.received.acquire(size).await, self.front.service.clock.now()));
+            }
+        }
+        let room = missing.min(RESERVED_BYTES_MAX.max(self.buffer.len()));
+        let spare = self.buffer.capacity() - self.buffer.len();
+        if spare < READ_BYTES_MIN.min(if missing > 0 { missing } else { usize::MAX })
+            || (spare < room && room == missing)
+        {
+            self.buffer.reserve(room.max(READ_BYTES));
+        }
+        Ok(None)
+    }
+
+    async fn on_frame(&mut self, mut frame: Bytes) -> Result<(), End> {
+        if let Some((mechanism, _)) = self.sasl.take_if(|(_, is_bare)| *is_bare) {
+            self.sign_in(mechanism, &frame).await.map_err(|refusal| End::Refused(refusal.message))?;
+            self.out.put_u32(0);
+            return Ok(());
+        }
+        let (header, versions) = match Header::read(&mut frame) {
+            Err(RequestError::LaterApiVersions(header)) => (header, Code::UnsupportedVersion),
+            header => (header?, Code::None),
+        };
+        if header.api == Api::Produce {
+            let (context, request) =
+                (self.context().await?, produce::read(frame, header.version, NAMED_MAX)?);
+            self.producing.produce(&context, header, request).await;
+            return Ok(());
+        }
+        while self.producing.answer(&mut self.out)? {
+            let clock = &self.front.service.clock;
+            tokio::select! {
+                () = self.producing.hear() => {}
+                () = clock.sleep(TICK) => self.producing.on_tick(clock.now()),
+            }
+        }
+        self.flush().await?;
+        match header.api {
+            Api::ApiVersions => self.on_versions(&header, versions),
+            Api::SaslHandshake => self.on_handshake(&header, frame),
+            Api::SaslAuthenticate => self.on_authenticate(&header, frame).await,
+            Api::Fetch => {
+                let context = self.context().await?;
+                let (slices, _ticket) = self.fetching.fetch(&context, &header, frame).await?;
+                self.write(&slices).await
+            }
+            _ => Box::pin(self.context().await?.answer(&header, frame, &mut self.out)).await,
+        }
+    }
+
+    fn on_versions(&mut self, header: &Header, code: Code) -> Result<(), End> {
+        use api_versions_response::{ApiVersion, ApiVersionsResponseData};
+        let api_keys = Api::announced().map(|(api_key, min_version, max_version)| ApiVersion {
+            api_key,
+            min_version,
+            max_version,
+            ..Default::default()
+        });
+        let response = ApiVersionsResponseData {
+            error_code: code.code(),
+            api_keys: api_keys.collect(),
+            ..Default::default()
+        };
+        Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)
+    }
+
+    fn on_handshake(&mut self, header: &Header, mut body: Bytes) -> Result<(), End> {
+        let wanted =
+            sasl_handshake_request::SaslHandshakeRequestData::read(&mut body, header.version)?.mechanism;
+        let found = MECHANISMS.iter().find(|(name, _)| *name == wanted.as_str());
+        self.sasl = found.map(|(_, mechanism)| (*mechanism, header.version == 0));
+        let response = sasl_handshake_response::SaslHandshakeResponseData {
+            error_code: if found.is_some() { Code::None } else { Code::UnsupportedSaslMechanism }.code(),
+            mechanisms: MECHANISMS.map(|(name, _)| text(name)).into(),
+            ..Default::default()
+        };
+        Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)
+    }
+
+    async fn on_authenticate(&mut self, header: &Header, mut body: Bytes) -> Result<(), End> {
+        let message =
+            sasl_authenticate_request::SaslAuthenticateRequestData::read(&mut body, header.version)?
+                .auth_bytes;
+        let outcome = match self.sasl.take() {
+            Some((mechanism, _)) => self.sign_in(mechanism, &message).await,
+            None => Err(Refusal::new(Code::IllegalSaslState, "SaslAuthenticate comes after SaslHandshake")),
+        };
+        let (error_code, error_message) = told(&outcome);
+        let expires_ms =
+            self.admitted.as_ref().and_then(|(_, expires_ms)| *expires_ms).filter(|_| outcome.is_ok());
+        let lifetime = expires_ms
+            .map_or(0, |at| at.saturating_sub(self.front.service.clock.unix_ms()).clamp(1, 1 << 40));
+        let response = sasl_authenticate_response::SaslAuthenticateResponseData {
+            error_code,
+            error_message,
+            session_lifetime_ms: lifetime.cast_signed(),
+            ..Default::default()
+        };
+        header.answer(&mut self.out, |out, version| response.write(out, version))?;
+        outcome.map_err(|refusal| End::Refused(refusal.message))
+    }
+
+    async fn sign_in(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), Refusal> {
+        let admitted = async { self.admit(mechanism.read(message)?).await };
+        admitted.await.map_err(|reason| Refusal::new(Code::SaslAuthenticationFailed, reason))
+    }
+
+    /// A connection may renew its credentials, but not become another's.
+    async fn admit(&mut self, Claim { credentials, namespace }: Claim) -> Result<(), String> {
+        let (front, link) = (Arc::clone(&self.front), self.link.clone());
+        let admitted = front.service.access.admit(&Login { credentials, original: None }, &link).await;
+        let (caller, expires_ms) = admitted.map_err(|rejected| rejected.to_string())?;
+        let namespace = namespace.unwrap_or_else(|| front.config.namespace.clone());
+        if self
+            .admitted
+            .as_ref()
+            .is_some_and(|(known, _)| known.caller != caller || known.namespace != namespace)
+        {
+            return Err("renewed credentials must be of the same role and namespace".into());
+        }
+        self.admitted = Some((
+            Arc::new(Context { service: Arc::clone(&front.service), front, link, caller, namespace }),
+            expires_ms,
+        ));
+        Ok(())
+    }
+
+    /// A client that has not signed in is known by its certificate, or is anonymous.
+    async fn context(&mut self) -> Result<Arc<Context>, End> {
+        if self.admitted.is_none() {
+            self.admit(Claim::default()).await.map_err(End::Refused)?;
+        }
+        match self.admitted.as_ref().expect("it was admitted") {
+            (_, Some(expires_ms)) if *expires_ms <= self.front.service.clock.unix_ms() => {
+                Err(End::Refused("its credentials have expired".into()))
+            }
+            (context, _) => Ok(Arc::clone(context)),
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), End> {
+        match std::mem::take(&mut self.out) {
+            answers if answers.is_empty() => Ok(()),
+            answers => self.write(&[answers.freeze()]).await,
+        }
+    }
+
+    async fn write(&mut self, parts: &[Bytes]) -> Result<(), End> {
+        let mut slices = Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)));
+        let written =
+            tokio::time::timeout(TRANSFER_MAX, vectored::write_all(&mut self.stream.writer, &mut slices));
+        Ok(written.await.map_err(|_| End::Refused("it does not read its answers".into()))??)
+    }
+}

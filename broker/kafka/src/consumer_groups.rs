@@ -1,0 +1,257 @@
+//! The requests of the consumer protocol (KIP-848). The coordinator is told what a member's names and pattern come to.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
+use magnetar_proto::kafka::messages::consumer_group_describe_response::{
+    self as described, ConsumerGroupDescribeResponseData, DescribedGroup, Member,
+};
+use magnetar_proto::kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
+use magnetar_proto::kafka::messages::consumer_group_heartbeat_response::{
+    Assignment, ConsumerGroupHeartbeatResponseData, TopicPartitions,
+};
+use magnetar_proto::kafka::{Code, id_of, text, uuid};
+use regex::RegexBuilder;
+
+use super::NAMED_MAX;
+use super::context::{Context, RECENT, Use};
+use super::refusal::{Refusal, told};
+use crate::group_requests::{NAME_BYTES_MAX, client_id, distinct, millis, non_empty, who};
+use crate::groups::{
+    Assignor, Beat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics, Subscribed, Subscription,
+};
+
+/// Of a pattern, and of what it is compiled to.
+const PATTERN_BYTES_MAX: usize = 1_024;
+const COMPILED_BYTES_MAX: usize = 1 << 20;
+
+/// The numbers of each topic.
+fn by_topic(partitions: &Partitions) -> Vec<(u128, Vec<i32>)> {
+    let all = Vec::from_iter(partitions.iter().copied());
+    all.chunk_by(|one, next| one.0 == next.0)
+        .map(|topic| (topic[0].0, topic.iter().map(|(_, number)| *number).collect()))
+        .collect()
+}
+
+impl Context {
+    pub(super) async fn consumer_heartbeat(
+        &self,
+        request: ConsumerGroupHeartbeatRequestData,
+        header: &Header,
+    ) -> ConsumerGroupHeartbeatResponseData {
+        let answer = self
+            .beat(request, header)
+            .await
+            .map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress));
+        let (error_code, error_message) = told(&answer);
+        ConsumerGroupHeartbeatResponseData { error_code, error_message, ..answer.unwrap_or_default() }
+    }
+
+    async fn beat(
+        &self,
+        request: ConsumerGroupHeartbeatRequestData,
+        header: &Header,
+    ) -> Result<ConsumerGroupHeartbeatResponseData, Refusal> {
+        let id = non_empty(&request.group_id)
+            .map_err(|refusal| Refusal { code: Code::InvalidRequest, ..refusal })?;
+        let (coordinator, group) = self.coordinator_for_write(id).await?;
+        if request
+            .instance_id
+            .iter()
+            .chain([&request.member_id])
+            .any(|name| name.as_bytes().len() > NAME_BYTES_MAX)
+        {
+            return Err(Refusal::new(
+                Code::InvalidRequest,
+                "the id of a member or an instance has 255 bytes at most",
+            ));
+        }
+        let mut who = who(&request.member_id, request.instance_id.as_ref(), request.member_epoch);
+        if who.member.is_empty() {
+            who.member = self.member_id("member");
+        }
+        let unknown = || Refusal::new(Code::UnsupportedAssignor, "the assignors are uniform and range");
+        let assignor = request
+            .server_assignor
+            .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
+            .transpose()?;
+        let HeartbeatContext { subscription: known, classic_topics } =
+            coordinator.heartbeat_context(group.clone(), who.clone()).await?;
+        let subscription = Subscription {
+            names: request
+                .subscribed_topic_names
+                .map_or(known.names, |names| names.iter().map(ToString::to_string).collect()),
+            pattern: request.subscribed_topic_regex.map_or(known.pattern, |pattern| pattern.to_string()),
+        };
+        let topics = if who.generation >= 0 { self.subscribed(&subscription).await? } else { Vec::new() };
+        let owned = request.topic_partitions.map(|topics| {
+            topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(|number| (id_of(topic.topic_id), *number)))
+                .collect()
+        });
+        let (member_id, rebalance) = (Some(text(&who.member)), millis(request.rebalance_timeout_ms));
+        let beat = Beat {
+            who,
+            client_id: client_id(header),
+            host: self.host(),
+            rebalance,
+            assignor,
+            subscription,
+            topics,
+            owned,
+            classic_topics: self.resolve_for_upgrade(classic_topics).await?,
+        };
+        let answer = coordinator.consumer_heartbeat(group, beat).await.map_err(|code| match code {
+            Code::GroupIdNotFound => Refusal::new(
+                code,
+                "the group cannot move to the consumer protocol: its classic members are not consumers, or depend on a custom assignor",
+            ),
+            _ => code.into(),
+        })?;
+        let assignment = |share: Partitions| {
+            let topics = by_topic(&share).into_iter().map(|(id, partitions)| TopicPartitions {
+                topic_id: uuid(id),
+                partitions,
+                ..Default::default()
+            });
+            Box::new(Assignment { topic_partitions: topics.collect(), ..Default::default() })
+        };
+        Ok(ConsumerGroupHeartbeatResponseData {
+            member_id,
+            member_epoch: answer.epoch,
+            heartbeat_interval_ms: answer.interval.as_millis() as i32,
+            assignment: answer.assignment.map(assignment),
+            ..Default::default()
+        })
+    }
+
+    /// Returns `None` if no topic has this name.
+    async fn resolve(&self, name: &str, to: Use, age_max: Duration) -> Result<Option<Subscribed>, Refusal> {
+        match self.described(name, to, age_max).await {
+            Ok(topic) => {
+                Ok(Some(Subscribed { id: topic.id, name: name.into(), partitions: topic.partitions() }))
+            }
+            Err(Refusal { code: Code::UnknownTopicOrPartition | Code::InvalidTopicException, .. }) => {
+                Ok(None)
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The caller must be allowed to see the other members' topics, because the upgraded group shows their ids and partitions.
+    async fn resolve_for_upgrade(&self, names: BTreeSet<String>) -> Result<ResolvedTopics, Refusal> {
+        if names.len() > NAMED_MAX {
+            return Err(Code::GroupMaxSizeReached.into());
+        }
+        let mut resolved = ResolvedTopics::new();
+        for name in names {
+            let topic = self.resolve(&name, Use::See, Duration::ZERO).await?;
+            resolved.insert(name, topic);
+        }
+        Ok(resolved)
+    }
+
+    /// Returns the topics that a classic leader would find under these names, ordered by id.
+    pub(super) async fn visible_topics(&self, names: &[String]) -> Result<Vec<Subscribed>, Refusal> {
+        if names.len() > NAMED_MAX {
+            return Err(Code::GroupMaxSizeReached.into());
+        }
+        let mut topics = Vec::new();
+        for name in names {
+            match self.resolve(name, Use::See, RECENT).await {
+                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {}
+                topic => topics.extend(topic?),
+            }
+        }
+        topics.sort_by_key(|topic| topic.id);
+        topics.dedup_by_key(|topic| topic.id);
+        Ok(topics)
+    }
+
+    /// Returns the existing topics that a subscription matches, ordered by id.
+    async fn subscribed(&self, subscription: &Subscription) -> Result<Vec<Subscribed>, Refusal> {
+        let mut topics = Vec::new();
+        for name in &subscription.names {
+            topics.extend(self.resolve(name, Use::Consume, RECENT).await?);
+        }
+        if !subscription.pattern.is_empty() {
+            let invalid = |reason: String| Refusal::new(Code::InvalidRegularExpression, reason);
+            if subscription.pattern.len() > PATTERN_BYTES_MAX {
+                return Err(invalid(format!("a pattern has {PATTERN_BYTES_MAX} bytes at most")));
+            }
+            let pattern = RegexBuilder::new(&format!("^(?:{})$", subscription.pattern))
+                .size_limit(COMPILED_BYTES_MAX)
+                .build();
+            let pattern = pattern.map_err(|error| invalid(error.to_string()))?;
+            let all = self.all_topics().await?.into_iter().map(|topic| Subscribed {
+                id: topic.id,
+                name: self.spelled(&topic.name),
+                partitions: topic.partitions(),
+            });
+            topics.extend(all.filter(|topic| pattern.is_match(&topic.name)));
+        }
+        topics.sort_by_key(|topic| topic.id);
+        topics.dedup_by_key(|topic| topic.id);
+        Ok(topics)
+    }
+
+    pub(super) async fn describe_consumers(
+        &self,
+        request: ConsumerGroupDescribeRequestData,
+        _: &Header,
+    ) -> ConsumerGroupDescribeResponseData {
+        let mut groups = Vec::new();
+        for group_id in distinct(request.group_ids) {
+            let found = self.description(group_id.as_str(), false).await;
+            let (error_code, error_message) = told(&found);
+            let known = found.map(|group| DescribedGroup {
+                group_state: text(group.state),
+                group_epoch: group.epoch,
+                assignment_epoch: group.epoch,
+                assignor_name: text(group.protocol),
+                members: group.members.into_iter().map(member).collect(),
+                ..Default::default()
+            });
+            groups.push(DescribedGroup { group_id, error_code, error_message, ..known.unwrap_or_default() });
+        }
+        ConsumerGroupDescribeResponseData { groups, ..Default::default() }
+    }
+}
+
+fn member(member: MemberDescription) -> Member {
+    const CLASSIC_MEMBER: i8 = 0;
+    const CONSUMER_MEMBER: i8 = 1;
+    let share = |share: &Partitions| {
+        let topic = |(id, partitions)| {
+            let topic_name = text(&member.topics.iter().find(|topic| topic.id == id)?.name);
+            Some(described::TopicPartitions {
+                topic_id: uuid(id),
+                topic_name,
+                partitions,
+                ..Default::default()
+            })
+        };
+        described::Assignment {
+            topic_partitions: by_topic(share).into_iter().filter_map(topic).collect(),
+            ..Default::default()
+        }
+    };
+    Member {
+        assignment: share(&member.assigned),
+        target_assignment: share(&member.target),
+        member_id: text(member.id),
+        instance_id: member.instance.map(text),
+        member_epoch: member.epoch,
+        client_id: text(member.client_id),
+        client_host: text(member.host),
+        subscribed_topic_names: member.subscription.names.into_iter().map(text).collect(),
+        subscribed_topic_regex: Some(member.subscription.pattern)
+            .filter(|pattern| !pattern.is_empty())
+            .map(text),
+        member_type: if member.is_classic { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
+        ..Default::default()
+    }
+}

@@ -1,0 +1,244 @@
+//! Metadata, DescribeCluster and FindCoordinator: which brokers there are, and which of them serves what.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_core::namespace::topic_list::is_system;
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::describe_cluster_request::DescribeClusterRequestData;
+use magnetar_proto::kafka::messages::describe_cluster_response::{
+    DescribeClusterBroker, DescribeClusterResponseData,
+};
+use magnetar_proto::kafka::messages::find_coordinator_request::FindCoordinatorRequestData;
+use magnetar_proto::kafka::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponseData};
+use magnetar_proto::kafka::messages::metadata_request::{MetadataRequestData, MetadataRequestTopic};
+use magnetar_proto::kafka::messages::metadata_response::{
+    MetadataResponseBroker, MetadataResponseData, MetadataResponsePartition, MetadataResponseTopic,
+};
+use magnetar_proto::kafka::{Code, Text, id_of, text, uuid};
+
+use super::context::{Context, RECENT, Use};
+use super::nodes::Dialled;
+use super::refusal::{Refusal, told};
+use super::state::{Described, shard_topic};
+
+/// A topic that was asked for, with the name to answer under.
+type Found = (Option<Text>, u128, Result<Described, Refusal>);
+
+impl Context {
+    pub(super) async fn metadata(
+        &self,
+        request: MetadataRequestData,
+        header: &Header,
+    ) -> MetadataResponseData {
+        let found = match request.topics.filter(|topics| header.version > 0 || !topics.is_empty()) {
+            Some(mut asked) => {
+                let mut seen = HashSet::new();
+                asked.retain(|topic| seen.insert((topic.name.clone(), topic.topic_id)));
+                let find = |asked| self.find(asked, request.allow_auto_topic_creation);
+                stream::iter(asked).map(find).buffered(TOPICS_AT_A_TIME).collect().await
+            }
+            None => match self.all_topics().await {
+                Ok(all) => all
+                    .into_iter()
+                    .map(|topic| (Some(text(self.spelled(&topic.name))), topic.id, Ok(topic)))
+                    .collect(),
+                // Without brokers clients keep what they know: an empty list would tell them that all topics are gone.
+                Err(_) => return MetadataResponseData::default(),
+            },
+        };
+        let found: Vec<Found> = found;
+        let described = found.iter().filter_map(|(.., described)| described.as_ref().ok());
+        let partitions = Vec::from_iter(
+            described.flat_map(|topic| (0..topic.partitions()).filter_map(|number| topic.partition(number))),
+        );
+        let (mut owners, nodes) = (self.owners(partitions).await.into_iter(), self.nodes());
+        let topic = |(name, id, described): Found| {
+            let partition = |partition_index| {
+                let leader = owners.next().flatten().and_then(|owner| Some(nodes.get(&*owner)?.id));
+                MetadataResponsePartition {
+                    error_code: leader.map_or(Code::LeaderNotAvailable, |_| Code::None).code(),
+                    partition_index,
+                    leader_id: leader.unwrap_or(-1),
+                    replica_nodes: leader.into_iter().collect(),
+                    isr_nodes: leader.into_iter().collect(),
+                    ..Default::default()
+                }
+            };
+            let described = described.map_err(|refusal| refusal.again_as(Code::LeaderNotAvailable));
+            MetadataResponseTopic {
+                error_code: told(&described).0,
+                // Only from version 12 on may a topic be without one.
+                name: name.or((header.version < 12).then(Text::default)),
+                topic_id: uuid(described.as_ref().map_or(id, |topic| topic.id)),
+                partitions: (0..described.map_or(0, |topic| topic.partitions())).map(partition).collect(),
+                ..Default::default()
+            }
+        };
+        let broker = |node: &Dialled| MetadataResponseBroker {
+            node_id: node.id,
+            host: text(&node.host),
+            port: node.port,
+            ..Default::default()
+        };
+        MetadataResponseData {
+            topics: found.into_iter().map(topic).collect(),
+            brokers: nodes.values().map(broker).collect(),
+            cluster_id: Some(text(&self.service.config.cluster)),
+            // Every broker does what a controller does.
+            controller_id: self.front.node.id,
+            ..Default::default()
+        }
+    }
+
+    async fn find(&self, asked: MetadataRequestTopic, creates: bool) -> Found {
+        let id = id_of(asked.topic_id);
+        let Some(name) = asked.name.filter(|name| id == 0 || !name.as_str().is_empty()) else {
+            let described = self.by_id(id, Use::See).await;
+            return (described.as_ref().ok().map(|topic| text(self.spelled(&topic.name))), id, described);
+        };
+        let described = match self.described(name.as_str(), Use::See, Duration::ZERO).await {
+            Err(refusal) if creates && refusal.code == Code::UnknownTopicOrPartition => {
+                self.create_by_use(name.as_str()).await
+            }
+            described => described,
+        };
+        (Some(name), id, described)
+    }
+
+    /// Among the topics of the connection's namespace, and those that were named at this broker.
+    pub(super) async fn by_id(&self, id: u128, to: Use) -> Result<Described, Refusal> {
+        if self.front.kafka.topic_of_id(id).is_none() {
+            self.all_topics().await?;
+        }
+        let topic = self.front.kafka.topic_of_id(id).ok_or(Code::UnknownTopicId)?;
+        match self.described(topic.as_str(), to, Duration::ZERO).await {
+            Ok(described) if described.id == id => Ok(described),
+            Err(refusal) if refusal.code != Code::UnknownTopicOrPartition => Err(refusal),
+            _ => Err(Code::UnknownTopicId.into()),
+        }
+    }
+
+    /// Of the connection's namespace; none for who may not list it.
+    pub(super) async fn all_topics(&self) -> Result<Vec<Described>, Refusal> {
+        match self
+            .check(
+                Permission::Lookup(Scope::Namespace(self.namespace.clone())),
+                Code::TopicAuthorizationFailed,
+            )
+            .await
+        {
+            Err(refusal) if refusal.code == Code::TopicAuthorizationFailed => return Ok(Vec::new()),
+            checked => checked?,
+        }
+        let names = |all: &[TopicName]| {
+            let topics = all.iter().filter(|topic| topic.partition().unwrap_or(0) == 0);
+            Vec::from_iter(topics.map(|topic| topic.without_partition().to_string())).join("\n").into_bytes()
+        };
+        let names = self.service.list_topics(&self.namespace, names).await?;
+        let names = Vec::from_iter(
+            String::from_utf8_lossy(&names).lines().filter_map(|name| name.parse::<TopicName>().ok()),
+        );
+        let describe = |topic: TopicName| async move {
+            // Pulsar's system topics are hidden, but their names are valid in Kafka. Only Kafka's requests store `configs`.
+            if is_system(&topic) {
+                let own = self.service.policies.own(&topic).await?;
+                if own.get(OWN_PROPERTY).is_none_or(|own| own.get("configs").is_none()) {
+                    return Ok(None);
+                }
+            }
+            self.front.kafka.describe(&topic, RECENT).await
+        };
+        let all: Vec<_> = stream::iter(names).map(describe).buffered(TOPICS_AT_A_TIME).collect().await;
+        Ok(all.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?)
+    }
+
+    pub(super) async fn describe_cluster(
+        &self,
+        request: DescribeClusterRequestData,
+        _: &Header,
+    ) -> DescribeClusterResponseData {
+        const OF_BROKERS: i8 = 1;
+        let broker = |node: Dialled| DescribeClusterBroker {
+            broker_id: node.id,
+            host: text(node.host),
+            port: node.port,
+            ..Default::default()
+        };
+        DescribeClusterResponseData {
+            error_code: if request.endpoint_type == OF_BROKERS {
+                Code::None
+            } else {
+                Code::MismatchedEndpointType
+            }
+            .code(),
+            cluster_id: text(&self.service.config.cluster),
+            controller_id: self.front.node.id,
+            brokers: self.nodes().into_values().map(broker).collect(),
+            ..Default::default()
+        }
+    }
+
+    pub(super) async fn find_coordinator(
+        &self,
+        request: FindCoordinatorRequestData,
+        header: &Header,
+    ) -> FindCoordinatorResponseData {
+        let mut coordinators = Vec::new();
+        for key in if header.version >= 4 { request.coordinator_keys } else { vec![request.key] } {
+            let found = self
+                .coordinating(key.as_str(), request.key_type)
+                .await
+                .map_err(|refusal| refusal.again_as(Code::CoordinatorNotAvailable));
+            let (error_code, error_message) = told(&found);
+            let Dialled { id, host, port } =
+                found.unwrap_or(Dialled { id: -1, host: String::new(), port: -1 });
+            coordinators.push(Coordinator {
+                key,
+                node_id: id,
+                host: text(host),
+                port,
+                error_code,
+                error_message,
+                ..Default::default()
+            });
+        }
+        match coordinators.pop_if(|_| header.version < 4) {
+            Some(Coordinator { node_id, host, port, error_code, error_message, .. }) => {
+                FindCoordinatorResponseData {
+                    node_id,
+                    host,
+                    port,
+                    error_code,
+                    error_message,
+                    ..Default::default()
+                }
+            }
+            None => FindCoordinatorResponseData { coordinators, ..Default::default() },
+        }
+    }
+
+    async fn coordinating(&self, key: &str, kind: i8) -> Result<Dialled, Refusal> {
+        const OF_GROUP: i8 = 0;
+        if kind != OF_GROUP {
+            // Clients would try any other code again until their time is over.
+            return Err(Refusal::new(
+                Code::TransactionalIdAuthorizationFailed,
+                "transactions are not part of Magnetar; set no transactional.id",
+            ));
+        }
+        let topic = shard_topic(self.group(key).await?.shard());
+        self.front
+            .kafka
+            .prepare_groups()
+            .await
+            .map_err(|error| Refusal::new(Code::CoordinatorNotAvailable, error))?;
+        let owner = self.owners(vec![topic]).await.pop().flatten();
+        Ok(owner.and_then(|owner| self.nodes().remove(&*owner)).ok_or(Code::CoordinatorNotAvailable)?)
+    }
+}

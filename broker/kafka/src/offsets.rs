@@ -1,0 +1,125 @@
+//! ListOffsets and DeleteRecords: where a partition begins and ends, and where a time is.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_proto::kafka::Code;
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::delete_records_request::DeleteRecordsRequestData;
+use magnetar_proto::kafka::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsResponseData, DeleteRecordsTopicResult,
+};
+use magnetar_proto::kafka::messages::list_offsets_request::ListOffsetsRequestData;
+use magnetar_proto::kafka::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsResponseData, ListOffsetsTopicResponse,
+};
+
+use super::context::{Context, Opened, Use};
+use super::refusal::{Refusal, TRY_AGAIN, told};
+use super::settings;
+
+/// In place of a time.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const LARGEST_TIME: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+
+/// For a search by time, which may have to read far where times are in no order.
+const SEARCH_MAX: Duration = Duration::from_secs(20);
+
+/// An offset or a time that there is not.
+const NONE: i64 = -1;
+
+impl Context {
+    pub(super) async fn list_offsets(
+        &self,
+        request: ListOffsetsRequestData,
+        _: &Header,
+    ) -> ListOffsetsResponseData {
+        let mut topics = Vec::new();
+        for topic in request.topics {
+            let name = topic.name.as_str();
+            let one = |(partition_index, time)| async move {
+                let found = self.offset(name, partition_index, time).await;
+                let (error_code, (offset, timestamp)) = (told(&found).0, found.unwrap_or((NONE, NONE)));
+                ListOffsetsPartitionResponse {
+                    partition_index,
+                    error_code,
+                    offset,
+                    timestamp,
+                    ..Default::default()
+                }
+            };
+            let asked =
+                Vec::from_iter(topic.partitions.iter().map(|asked| (asked.partition_index, asked.timestamp)));
+            let partitions = stream::iter(asked).map(one).buffered(TOPICS_AT_A_TIME).collect().await;
+            topics.push(ListOffsetsTopicResponse { name: topic.name, partitions, ..Default::default() });
+        }
+        ListOffsetsResponseData { topics, ..Default::default() }
+    }
+
+    /// An offset, with the time of its message if that was searched for.
+    async fn offset(&self, name: &str, number: i32, time: i64) -> Result<(i64, i64), Refusal> {
+        let to = if time >= 0 || time == LARGEST_TIME { Use::Consume } else { Use::See };
+        let mut reader = self
+            .open(name, number, to, |opened| async move { Ok(opened.handle.index_reader().await?) })
+            .await?;
+        let bounds = reader.bounds().ok_or(TRY_AGAIN)?;
+        let search = match time {
+            LATEST => return Ok((bounds.end.cast_signed(), NONE)),
+            EARLIEST | EARLIEST_LOCAL => return Ok((bounds.start.cast_signed(), NONE)),
+            LARGEST_TIME => reader.latest().boxed(),
+            0.. => reader.first_since(time.unsigned_abs()).boxed(),
+            _ => return Ok((NONE, NONE)),
+        };
+        let found = tokio::time::timeout(SEARCH_MAX, search).await.map_err(|_| Code::RequestTimedOut)??;
+        Ok(found.map_or((NONE, NONE), |(index, time)| (index.cast_signed(), time)))
+    }
+
+    pub(super) async fn delete_records(
+        &self,
+        request: DeleteRecordsRequestData,
+        _: &Header,
+    ) -> DeleteRecordsResponseData {
+        let mut topics = Vec::new();
+        for topic in request.topics {
+            let mut partitions = Vec::new();
+            for asked in topic.partitions {
+                let (name, partition_index) = (topic.name.as_str(), asked.partition_index);
+                let delete = self.open(name, partition_index, Use::Administer, |opened| {
+                    self.delete_before(opened, asked.offset)
+                });
+                // A client is sent on to the next leader by the code that it knows for that.
+                let start =
+                    self.audited("DeleteRecords", name, delete).await.map_err(|refusal| match refusal.code {
+                        Code::RequestTimedOut => Refusal { code: TRY_AGAIN, ..refusal },
+                        _ => refusal,
+                    });
+                partitions.push(DeleteRecordsPartitionResult {
+                    partition_index,
+                    error_code: told(&start).0,
+                    low_watermark: start.unwrap_or(NONE),
+                    ..Default::default()
+                });
+            }
+            topics.push(DeleteRecordsTopicResult { name: topic.name, partitions, ..Default::default() });
+        }
+        DeleteRecordsResponseData { topics, ..Default::default() }
+    }
+
+    /// Returns the new start offset.
+    async fn delete_before(&self, opened: Opened, offset: i64) -> Result<i64, Refusal> {
+        let (own, _) = self.policies_of(&opened.topic.whole()).await?;
+        if !settings::allows_deleting_records(&settings::stored(&own)) {
+            let reason = "records cannot be deleted while cleanup.policy is compact; add delete to it";
+            return Err(Refusal::new(Code::PolicyViolation, reason));
+        }
+        let bounds = *opened.handle.index().await?.borrow();
+        let start = if offset == LATEST { Some(bounds.end) } else { u64::try_from(offset).ok() };
+        let start = start.filter(|start| *start <= bounds.end).ok_or(Code::OffsetOutOfRange)?;
+        opened.handle.delete_before(start).await?;
+        Ok(start.max(bounds.start).cast_signed())
+    }
+}

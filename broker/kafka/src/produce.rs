@@ -1,0 +1,385 @@
+//! Produce: a connection is a producer of each partition that it writes to, and its requests are answered in order.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_message::{Format, conversion};
+use magnetar_broker_topic::{
+    AddProducer, Attached, Bounds, Client, ConnectionId, Handle, PUBLISH_COST_BYTES, ProducerKey, Publish,
+    Told, client_over_channel,
+};
+use magnetar_proto::kafka::batch::{self, Sequence};
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::init_producer_id_request::InitProducerIdRequestData;
+use magnetar_proto::kafka::messages::init_producer_id_response::InitProducerIdResponseData;
+use magnetar_proto::kafka::messages::produce_response::{
+    PartitionProduceResponse, ProduceResponseData, TopicProduceResponse,
+};
+use magnetar_proto::kafka::produce::Produce;
+use magnetar_proto::kafka::{Code, Text, text};
+use tokio::sync::{mpsc, watch};
+
+use super::NAMED_MAX;
+use super::connection::End;
+use super::context::{Context, Opened, Use};
+use super::refusal::{Refusal, TRY_AGAIN, told};
+use super::settings::ForProducers;
+
+/// Batches of a connection that wait for their answer before no more is read.
+const PENDING_MAX: u64 = 1_000;
+
+/// A connection leaves a partition that it has not written to for so long.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+
+/// What a client has sent ahead of a refused batch arrives within this time.
+const FOLLOWERS_TIME: Duration = Duration::from_secs(5);
+
+/// A broker takes so many producer ids at a time.
+const IDS: u64 = 1_000;
+const IDS_COUNTER: &str = "/counters/kafka-producer";
+
+/// A topic as the client spells it, and a partition's number.
+type Key = (Text, i32);
+
+struct Session {
+    opened: Opened,
+    key: ProducerKey,
+    settings: ForProducers,
+    bounds: watch::Receiver<Bounds>,
+    used_at: Duration,
+}
+
+/// A request that is not answered yet. Its batches are numbered from `first` on.
+struct Pending {
+    header: Header,
+    wants_answer: bool,
+    deadline: Duration,
+    first: u64,
+    slots: Vec<Slot>,
+}
+
+struct Slot {
+    key: Key,
+    /// Of its session, once it has one.
+    producer_id: Option<u64>,
+    sequence: Option<Sequence>,
+    start: i64,
+    append_time_ms: i64,
+    outcome: Option<Result<u64, Refusal>>,
+}
+
+pub(super) struct Producing {
+    client: Arc<dyn Client>,
+    told: mpsc::UnboundedReceiver<Told>,
+    sessions: HashMap<Key, Session>,
+    /// Topics that may have this connection's producer, also where adding it was given up.
+    joined: Vec<Handle>,
+    pending: VecDeque<Pending>,
+
+    next_session: u64,
+    next_batch: u64,
+    /// A producer's first batch that has to be sent again, and when that was found. A partition does not know the producer yet,
+    /// and would take the batches behind it out of order.
+    unbegun: HashMap<Key, (Sequence, Duration)>,
+    now: Duration,
+}
+
+impl Drop for Producing {
+    fn drop(&mut self) {
+        self.joined.iter().for_each(|topic| topic.connection_closed(self.client.connection()));
+    }
+}
+
+/// In memory of its own: a part of a frame keeps all of it.
+pub(super) fn owned((topic, number): &Key) -> Key {
+    (text(topic.as_str()), *number)
+}
+
+impl Producing {
+    pub(super) fn new(connection: ConnectionId, peer: String) -> Self {
+        let (client, told) = client_over_channel(connection, peer, "Kafka".into());
+        let (sessions, joined, pending, unbegun, now) = Default::default();
+        Producing { client, told, sessions, joined, pending, next_session: 0, next_batch: 0, unbegun, now }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.pending.len() as u64 >= PENDING_MAX
+            || self.pending.front().is_some_and(|first| self.next_batch - first.first >= PENDING_MAX)
+    }
+
+    /// Hands each batch to its topic, or refuses it. Waits while there is no room for one.
+    pub(super) async fn produce(&mut self, context: &Context, header: Header, request: Produce) {
+        self.now = context.service.clock.now();
+        self.hear_rest();
+        let keys = request.partitions.iter().map(|partition| (partition.topic.clone(), partition.index));
+        let unopened = match keys.filter(|key| !self.sessions.contains_key(key)).collect::<HashSet<_>>() {
+            missing if missing.is_empty() => HashMap::new(),
+            missing => Box::pin(self.open(context, missing)).await,
+        };
+        let mut pending = Pending {
+            header,
+            wants_answer: request.acks != 0,
+            deadline: self.now + Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into()),
+            first: self.next_batch,
+            slots: Vec::with_capacity(request.partitions.len()),
+        };
+        for partition in request.partitions {
+            let key = (partition.topic, partition.index);
+            let sequence = batch::Header::read(&partition.batch).ok().and_then(|header| header.sequence);
+            let mut slot =
+                Slot { key, producer_id: None, sequence, start: -1, append_time_ms: -1, outcome: None };
+            let sent = match unopened.get(&slot.key) {
+                _ if !(-1..=1).contains(&request.acks) => {
+                    Err(Refusal::new(Code::InvalidRequiredAcks, "acks is -1, 0 or 1"))
+                }
+                Some(refusal) => Err(refusal.clone()),
+                None => self.publish(context, &mut slot, partition.batch).await,
+            };
+            if let Err(refusal) = sent {
+                slot.refuse(refusal, &mut self.unbegun, self.now);
+            }
+            pending.slots.push(slot);
+            self.next_batch += 1;
+        }
+        self.pending.push_back(pending);
+    }
+
+    /// Gives the reasons of those that could not be opened.
+    async fn open(&mut self, context: &Context, missing: HashSet<Key>) -> HashMap<Key, Refusal> {
+        if self.sessions.len() + missing.len() > NAMED_MAX {
+            let full = Refusal::new(
+                TRY_AGAIN,
+                format!("a connection may write to {NAMED_MAX} partitions within a minute"),
+            );
+            return missing.into_iter().map(|key| (key, full.clone())).collect();
+        }
+        let (client, now, joined) = (&self.client, self.now, &std::sync::Mutex::new(Vec::new()));
+        let open = |(key, producer_id): (Key, u64)| async move {
+            let enter = |opened: Opened| async move {
+                if context.service.enforces_schema(&opened.topic).await? {
+                    return Err(Refusal::new(
+                        Code::PolicyViolation,
+                        "the topic has a schema, and its namespace wants producers to have one",
+                    ));
+                }
+                let (settings, bounds) =
+                    (context.for_producers(&opened.topic).await?, opened.handle.index().await?);
+                let key = ProducerKey { connection: client.connection(), producer_id };
+                joined.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(opened.handle.clone());
+                opened.handle.add_producer(AddProducer::shared(key, Arc::clone(client))).await?;
+                Ok(Session { opened, key, settings, bounds, used_at: now })
+            };
+            let session = context.open(key.0.as_str(), key.1, Use::Produce, enter).await;
+            (key, session)
+        };
+        let numbered = Vec::from_iter(missing.into_iter().zip(self.next_session..));
+        self.next_session += numbered.len() as u64;
+        let opened: Vec<_> =
+            stream::iter(numbered).map(open).buffer_unordered(TOPICS_AT_A_TIME).collect().await;
+        self.joined.retain(|topic| !topic.is_closed());
+        for topic in joined.lock().unwrap_or_else(std::sync::PoisonError::into_inner).drain(..) {
+            if !self.joined.iter().any(|known| known.same_topic(&topic)) {
+                self.joined.push(topic);
+            }
+        }
+        let mut refusals = HashMap::new();
+        for (key, session) in opened {
+            match session {
+                Ok(session) => drop(self.sessions.insert(owned(&key), session)),
+                Err(refusal) => drop(refusals.insert(key, refusal)),
+            }
+        }
+        refusals
+    }
+
+    async fn publish(&mut self, context: &Context, slot: &mut Slot, mut batch: Bytes) -> Result<(), Refusal> {
+        let session = self
+            .sessions
+            .get_mut(&slot.key)
+            .expect("it was opened, and only `hear` and `on_tick` take sessions away");
+        if context.recheck(&mut session.opened, Use::Produce).await? {
+            session.settings = context.for_producers(&session.opened.topic).await.unwrap_or(session.settings);
+        }
+        let ForProducers { batch_bytes_max, needs_keys, has_append_time } = session.settings;
+        if batch.len() > batch_bytes_max {
+            let reason = format!(
+                "a batch of {} bytes is larger than the topic's max.message.bytes, {batch_bytes_max}",
+                batch.len()
+            );
+            return Err(Refusal::new(Code::MessageTooLarge, reason));
+        }
+        let header = batch::verify_checksum(&batch)?;
+        batch = conversion::check_records(&header, batch, needs_keys)?;
+        if let Some((sequence, (first, _))) = header.sequence.zip(self.unbegun.get(&slot.key)) {
+            if sequence.first > 0 && (Sequence { first: 0, ..sequence }) == *first {
+                return Err(Refusal::new(TRY_AGAIN, "the producer's first batch has to come first"));
+            }
+            self.unbegun.remove(&slot.key);
+        }
+        if has_append_time {
+            slot.append_time_ms = context.service.clock.unix_ms().cast_signed();
+            batch = batch::with_append_time(&batch, slot.append_time_ms);
+        }
+        (slot.producer_id, slot.start, session.used_at) =
+            (Some(session.key.producer_id), session.bounds.borrow().start.cast_signed(), self.now);
+        let topic = &session.opened.handle;
+        let ticket = context.service.budget_for(topic).acquire(batch.len() + PUBLISH_COST_BYTES).await;
+        let (key, sequence_id) = (session.key, self.next_batch);
+        topic.publish(Publish {
+            key,
+            sequence_id,
+            highest_sequence_id: None,
+            is_chunk: false,
+            format: Format::Kafka,
+            headers_and_payload: batch,
+            ticket,
+        });
+        topic.ready().await;
+        Ok(())
+    }
+
+    /// Waits until topics have said something. Cancel-safe.
+    pub(super) async fn hear(&mut self) {
+        let told = self.told.recv().await.expect("the client is kept beside it");
+        self.on_told(told);
+        self.hear_rest();
+    }
+
+    fn hear_rest(&mut self) {
+        while let Ok(told) = self.told.try_recv() {
+            self.on_told(told);
+        }
+    }
+
+    fn on_told(&mut self, told: Told) {
+        let (number, outcome) = match told {
+            Told::Receipt(receipt) => {
+                (receipt.sequence_id, Ok(receipt.index.expect("only indexed topics take batches")))
+            }
+            Told::Refused { sequence_id, error, .. } => (sequence_id, Err(Refusal::from(error))),
+            Told::Detached { attached: Attached::Producer(id), .. } => {
+                self.sessions.retain(|_, session| session.key.producer_id != id);
+                let slots = self.pending.iter_mut().flat_map(|pending| &mut pending.slots);
+                for slot in slots.filter(|slot| slot.producer_id == Some(id)) {
+                    slot.refuse(
+                        Refusal::new(TRY_AGAIN, "the partition was closed here; look it up again"),
+                        &mut self.unbegun,
+                        self.now,
+                    );
+                }
+                return;
+            }
+            _ => return,
+        };
+        // It may have been answered already, for want of time.
+        let request = self.pending.partition_point(|pending| pending.first <= number).checked_sub(1);
+        let slot = request
+            .map(|at| &mut self.pending[at])
+            .and_then(|pending| pending.slots.get_mut((number - pending.first) as usize));
+        if let Some(slot) = slot {
+            slot.outcome.get_or_insert(outcome);
+        }
+    }
+
+    pub(super) fn on_tick(&mut self, now: Duration) {
+        self.now = now;
+        self.unbegun.retain(|_, (_, at)| now < *at + FOLLOWERS_TIME);
+        for slot in self
+            .pending
+            .iter_mut()
+            .filter(|pending| pending.deadline <= now)
+            .flat_map(|pending| &mut pending.slots)
+        {
+            slot.outcome.get_or_insert_with(|| {
+                Err(Refusal::new(Code::RequestTimedOut, "the batch is not stored yet, and may still be"))
+            });
+        }
+        let is_quiet = self.pending.is_empty();
+        for (_, Session { opened, key, .. }) in
+            self.sessions.extract_if(|_, session| is_quiet && now >= session.used_at + UNUSED_MAX)
+        {
+            tokio::spawn(async move { opened.handle.close_producer(key).await });
+        }
+    }
+
+    /// Appends the answers that are due, and tells whether requests are left.
+    pub(super) fn answer(&mut self, out: &mut BytesMut) -> Result<bool, End> {
+        while let Some(pending) =
+            self.pending.pop_front_if(|pending| pending.slots.iter().all(|slot| slot.outcome.is_some()))
+        {
+            if !pending.wants_answer {
+                // The end of its connection is all that such a producer can be told.
+                match pending.slots.into_iter().find_map(|slot| slot.outcome?.err()) {
+                    Some(refusal) => return Err(End::Refused(refusal.message)),
+                    None => continue,
+                }
+            }
+            let topic = |slots: &[Slot]| TopicProduceResponse {
+                name: slots[0].key.0.clone(),
+                partition_responses: slots.iter().map(Slot::response).collect(),
+                ..Default::default()
+            };
+            let responses = pending.slots.chunk_by(|one, next| one.key.0 == next.key.0).map(topic).collect();
+            let response = ProduceResponseData { responses, ..Default::default() };
+            pending.header.answer(out, |out, version| response.write(out, version))?;
+        }
+        Ok(!self.pending.is_empty())
+    }
+}
+
+impl Slot {
+    fn refuse(&mut self, refusal: Refusal, unbegun: &mut HashMap<Key, (Sequence, Duration)>, now: Duration) {
+        let is_repeated = self.outcome.is_none() && refusal.code.is_retriable() && unbegun.len() < NAMED_MAX;
+        if let Some(sequence) = self.sequence.filter(|sequence| is_repeated && sequence.first == 0) {
+            unbegun.insert(owned(&self.key), (sequence, now));
+        }
+        self.outcome.get_or_insert(Err(refusal));
+    }
+
+    fn response(&self) -> PartitionProduceResponse {
+        let outcome = self.outcome.as_ref().expect("all have one");
+        let (error_code, error_message) = told(outcome);
+        PartitionProduceResponse {
+            index: self.key.1,
+            error_code,
+            error_message,
+            base_offset: outcome.as_ref().map_or(-1, |index| index.cast_signed()),
+            log_append_time_ms: self.append_time_ms,
+            log_start_offset: self.start,
+            ..Default::default()
+        }
+    }
+}
+
+impl Context {
+    /// Every idempotent producer gets an id of its own, also one that asks again.
+    pub(super) async fn init_producer_id(
+        &self,
+        request: InitProducerIdRequestData,
+        _: &Header,
+    ) -> InitProducerIdResponseData {
+        let refused = |code: Code| InitProducerIdResponseData {
+            error_code: code.code(),
+            producer_epoch: -1,
+            ..Default::default()
+        };
+        if request.transactional_id.is_some() {
+            return refused(Code::TransactionalIdAuthorizationFailed);
+        }
+        let mut ids = self.front.producer_ids.lock().await;
+        if ids.is_empty() {
+            let Ok(block) = self.service.metadata.next_sequence(IDS_COUNTER).await else {
+                return refused(Code::CoordinatorLoadInProgress);
+            };
+            *ids = (block * IDS).cast_signed()..((block + 1) * IDS).cast_signed();
+        }
+        InitProducerIdResponseData {
+            producer_id: ids.next().expect("a block is not empty"),
+            ..Default::default()
+        }
+    }
+}

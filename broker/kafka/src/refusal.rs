@@ -1,0 +1,127 @@
+//! How the broker's errors appear to Kafka's clients: one mapping for each kind of error.
+
+use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_core::service::ListError;
+use magnetar_broker_core::service::partitions::ChangeError;
+use magnetar_broker_topic::{SequenceError, TopicError};
+use magnetar_proto::kafka::batch::BatchError;
+use magnetar_proto::kafka::{Code, Text, text};
+
+/// What may work soon, here or elsewhere. It is the one code that all clients try again with every kind of request.
+pub(super) const TRY_AGAIN: Code = Code::NotLeaderOrFollower;
+
+/// A string of the older encoding has 32 KiB at most, and a message may repeat what a client has sent.
+const MESSAGE_BYTES_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Refusal {
+    pub(super) code: Code,
+    /// Not every answer has room for it.
+    pub(super) message: String,
+}
+
+impl Refusal {
+    pub(super) fn new(code: Code, message: impl ToString) -> Self {
+        let mut message = message.to_string();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Refusal { code, message }
+    }
+
+    /// With the code that this kind of request has for trying again.
+    pub(super) fn again_as(self, code: Code) -> Self {
+        if self.code == TRY_AGAIN { Refusal { code, ..self } } else { self }
+    }
+}
+
+/// The code and the message of an answer.
+pub(super) fn told<T>(outcome: &Result<T, Refusal>) -> (i16, Option<Text>) {
+    match outcome {
+        Ok(_) => (Code::None.code(), None),
+        Err(refusal) => (refusal.code.code(), Some(text(&refusal.message))),
+    }
+}
+
+impl From<Code> for Refusal {
+    fn from(code: Code) -> Self {
+        Refusal::new(code, code)
+    }
+}
+
+impl From<BatchError> for Refusal {
+    fn from(error: BatchError) -> Self {
+        Refusal::new(
+            if error == BatchError::Checksum { Code::CorruptMessage } else { Code::InvalidRecord },
+            error,
+        )
+    }
+}
+
+impl From<TopicError> for Refusal {
+    fn from(error: TopicError) -> Self {
+        let code = match &error {
+            TopicError::NotReady(_) | TopicError::Metadata(_) | TopicError::InUse(_) => TRY_AGAIN,
+            TopicError::Persistence(_) => Code::KafkaStorageError,
+            // Producers wait, and try again.
+            TopicError::BacklogFull { hold: true, .. } => Code::NotEnoughReplicas,
+            TopicError::NotFound => Code::UnknownTopicOrPartition,
+            TopicError::Sequence(SequenceError::OutOfOrder { .. }) => Code::OutOfOrderSequenceNumber,
+            TopicError::Sequence(SequenceError::StaleEpoch) => Code::InvalidProducerEpoch,
+            TopicError::Invalid(_) => Code::InvalidRecord,
+            TopicError::BacklogFull { hold: false, .. }
+            | TopicError::Terminated
+            | TopicError::NotAllowed(_)
+            | TopicError::ProducerBusy { .. }
+            | TopicError::ProducerFenced(_) => Code::PolicyViolation,
+            TopicError::ConsumerBusy { .. }
+            | TopicError::ConsumerAssign(_)
+            | TopicError::SubscriptionNotFound(_)
+            | TopicError::ConsumerNotFound
+            | TopicError::Exists(_) => Code::UnknownServerError,
+        };
+        Refusal::new(code, error)
+    }
+}
+
+impl From<StoreError> for Refusal {
+    fn from(error: StoreError) -> Self {
+        let code = match &error {
+            StoreError::NotFound(_) => Code::UnknownTopicOrPartition,
+            StoreError::Exists(_) => Code::TopicAlreadyExists,
+            StoreError::Invalid(_) | StoreError::NotEmpty(_) | StoreError::Schema(_) => Code::PolicyViolation,
+            StoreError::Contended(_) | StoreError::Metadata(_) | StoreError::Unplaced(_) => TRY_AGAIN,
+            StoreError::Corrupt { .. } => Code::UnknownServerError,
+        };
+        Refusal::new(code, error)
+    }
+}
+
+impl From<LoadError> for Refusal {
+    fn from(error: LoadError) -> Self {
+        let code = match error {
+            LoadError::Store(error) => return error.into(),
+            LoadError::Topic(error) => return error.into(),
+            LoadError::InvalidName(_) => Code::InvalidTopicException,
+            LoadError::UnknownNamespace(_) | LoadError::NotFound(_) | LoadError::NoSuchPartition { .. } => {
+                Code::UnknownTopicOrPartition
+            }
+            LoadError::Partitioned(_) | LoadError::NotServed(_) | LoadError::ShuttingDown => TRY_AGAIN,
+        };
+        Refusal::new(code, error)
+    }
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Here(error) => error.into(),
+            ChangeError::Unreachable(_) => Refusal::new(TRY_AGAIN, error),
+            ChangeError::Refused(_) | ChangeError::Stats(_) => Refusal::new(Code::UnknownServerError, error),
+        }
+    }
+}
+
+impl From<ListError> for Refusal {
+    fn from(error: ListError) -> Self {
+        Refusal::new(TRY_AGAIN, error)
+    }
+}

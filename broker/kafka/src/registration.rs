@@ -1,0 +1,220 @@
+//! Registers Kafka's protocol with a broker: its ports, its connections and its groups.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use magnetar_broker_core::config::{BrokerConfig, KafkaPort};
+use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::protocol::{
+    ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, Port, Protocol, Registration,
+    TopicGroups, Transport,
+};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::{Link, Stream};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::kafka::Code;
+
+use super::nodes::Node;
+use super::state::{Described, Kafka, State};
+use super::{Front, connection};
+use crate::groups::{Committed, Description, GroupName, Partition};
+
+/// Kafka's protocol on one broker.
+#[derive(Default)]
+pub struct KafkaProtocol {
+    state: Arc<State>,
+    /// The node is set by `register`.
+    node: OnceLock<Node>,
+}
+
+impl KafkaProtocol {
+    pub const NAME: &str = "kafka";
+
+    fn on(&self, service: &Arc<BrokerService>) -> Kafka {
+        Kafka { service: Arc::clone(service), state: Arc::clone(&self.state) }
+    }
+}
+
+fn configured_port(config: &BrokerConfig, transport: Transport) -> Option<&KafkaPort> {
+    let kafka = config.kafka.as_ref()?;
+    match transport {
+        Transport::Plain => kafka.port.as_ref(),
+        Transport::Tls | Transport::TlsAndQuic => config.tls.as_ref().and(kafka.tls_port.as_ref()),
+    }
+}
+
+/// Returns the host and port that clients are told to connect to.
+fn advertised(config: &BrokerConfig, bound: &[Port], transport: Transport) -> Option<(String, u16)> {
+    let bound = bound.iter().find(|port| port.transport == transport)?;
+    let advertise = configured_port(config, transport)?.advertise.as_ref();
+    let host = advertise.map_or_else(|| config.advertised_host(), |address| address.host.as_str().to_owned());
+    let port = advertise.and_then(|address| address.port).unwrap_or(bound.number);
+    Some((host.trim_matches(['[', ']']).to_owned(), port))
+}
+
+impl Protocol for KafkaProtocol {
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
+    fn ports(&self, config: &BrokerConfig) -> Vec<Port> {
+        let port = |transport| Some(Port { number: configured_port(config, transport)?.number, transport });
+        [Transport::Plain, Transport::Tls].into_iter().filter_map(port).collect()
+    }
+
+    fn register<'a>(
+        &'a self,
+        config: &'a BrokerConfig,
+        metadata: &'a SharedMetadata,
+        bound: &'a [Port],
+    ) -> BoxFuture<'a, Result<Registration, StoreError>> {
+        async move {
+            let addresses =
+                [Transport::Plain, Transport::Tls].map(|transport| advertised(config, bound, transport));
+            let node = Node::register(config, metadata, addresses).await?;
+            let node = self.node.get_or_init(|| node);
+            Ok(Registration {
+                announced: BTreeMap::from([node.announcement()]),
+                address: node.address(false),
+                tls_address: node.address(true),
+            })
+        }
+        .boxed()
+    }
+
+    fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
+        let config = service.config.kafka.clone().expect("the protocol has ports only if it is configured");
+        let node = self.node.get().expect("a protocol is registered before it listens");
+        Front::new(self.on(service), config, node.clone())
+    }
+
+    fn greeting(&self) -> &dyn Greeting {
+        self
+    }
+
+    fn groups(&self) -> Option<&dyn Groups> {
+        Some(self)
+    }
+}
+
+impl ConnectionHandler for Front {
+    fn serve(
+        self: Arc<Self>,
+        stream: Stream,
+        link: Link,
+        login_deadline: Duration,
+    ) -> BoxFuture<'static, ()> {
+        connection::serve(self, stream, link, login_deadline).boxed()
+    }
+}
+
+impl Greeting for KafkaProtocol {
+    /// Clients start with a length and then ApiVersions in some version.
+    fn matches(&self, first_bytes: &[u8]) -> bool {
+        matches!(first_bytes, [0, 0, _, _, 0, 18, 0, _, ..])
+    }
+
+    fn clients(&self, is_tls: bool) -> &'static str {
+        if is_tls { "Kafka's clients with TLS" } else { "Kafka's clients" }
+    }
+
+    fn right_port(&self, _broker: &Owner) -> String {
+        "Kafka's clients use the port that --kafka-port names, which is off by default".to_owned()
+    }
+
+    /// A client would read any text as the length of a frame.
+    fn encode_error(&self, _reason: String) -> Vec<u8> {
+        Vec::new()
+    }
+}
+
+impl Groups for KafkaProtocol {
+    fn forget<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        deleted: Deleted<'a>,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        async move {
+            match deleted {
+                Deleted::Namespace(namespace) => self.on(service).forget_namespace(namespace).await,
+                Deleted::Topic(topic) => self.on(service).forget_topic(topic).await,
+            }
+        }
+        .boxed()
+    }
+
+    fn serve_purge<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        request: serde_json::Value,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        async move { self.on(service).serve_purge(request).await }.boxed()
+    }
+
+    fn of_topic<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>> {
+        groups_of_topic(self.on(service), topic).boxed()
+    }
+
+    fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>> {
+        let groups = self.state.coordinators.running().into_iter().map(move |coordinator| async move {
+            let all = coordinator
+                .each(|_| true, |name, description, offsets| group(name, &description, offsets.iter()));
+            tokio::time::timeout(timeout, all).await.ok()?.ok()
+        });
+        join_all(groups).map(|groups| groups.into_iter().flatten().flatten().collect()).boxed()
+    }
+}
+
+async fn groups_of_topic(kafka: Kafka, topic: &TopicName) -> Result<Option<TopicGroups>, GroupsError> {
+    let Some(described) = kafka.describe(&topic.without_partition(), Duration::ZERO).await? else {
+        return Ok(None);
+    };
+    let unavailable = |code: Code| GroupsError::CoordinatorUnavailable(format!("{code:?}"));
+    let (coordinators, other_brokers) = kafka.all_coordinators().await.map_err(unavailable)?;
+    let mut local = Vec::new();
+    for coordinator in coordinators {
+        let described = described.clone();
+        let only = topic.partition();
+        let in_topic = move |name: &GroupName, description, offsets: &BTreeMap<_, _>| {
+            let found = group(name, &description, offsets_in(offsets, &described, only));
+            (!found.offsets.is_empty()).then_some(found)
+        };
+        local.extend(coordinator.each(|_| true, in_topic).await.map_err(unavailable)?.into_iter().flatten());
+    }
+    let partitions = (0..described.partitions()).filter_map(|number| described.partition(number)).collect();
+    Ok(Some(TopicGroups { local, other_brokers, partitions }))
+}
+
+/// Offsets that were committed for an earlier topic of the same name are left out.
+fn offsets_in<'a>(
+    offsets: &'a BTreeMap<Partition, Committed>,
+    topic: &'a Described,
+    only: Option<u32>,
+) -> impl Iterator<Item = (&'a Partition, &'a Committed)> {
+    let of_name = offsets.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
+    of_name.filter(move |((_, number), committed)| {
+        committed.topic_id == topic.id && only.is_none_or(|only| only == number.unsigned_abs())
+    })
+}
+
+fn group<'a>(
+    name: &GroupName,
+    description: &Description,
+    offsets: impl Iterator<Item = (&'a Partition, &'a Committed)>,
+) -> Group {
+    Group {
+        namespace: name.namespace.clone(),
+        name: name.local.clone(),
+        state: description.state,
+        members: description.members.len(),
+        offsets: offsets.map(|(partition, committed)| (partition.clone(), committed.offset)).collect(),
+    }
+}

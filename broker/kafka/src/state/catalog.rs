@@ -1,0 +1,124 @@
+//! Topics as Kafka's clients know them: each has partitions and an id.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::checksum::{crc32, crc32c, murmur3_32};
+
+use super::Kafka;
+
+const REMEMBERED_MAX: usize = 1 << 16;
+
+/// For the metadata store. After it what was read last is used, so that open topics go on.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Described {
+    pub(crate) name: TopicName,
+    /// The id is random if a Kafka client created the topic. Otherwise it follows from the topic's name and incarnation.
+    pub(crate) id: u128,
+    /// 0: it is not partitioned, and is its own partition 0.
+    pub(crate) partitioned: u32,
+}
+
+impl Described {
+    pub(crate) fn partitions(&self) -> i32 {
+        self.partitioned.max(1).cast_signed()
+    }
+
+    /// The topic that holds a partition.
+    pub(crate) fn partition(&self, number: i32) -> Option<TopicName> {
+        (0..self.partitions()).contains(&number).then(|| match self.partitioned {
+            0 => self.name.clone(),
+            _ => self.name.with_partition(number.unsigned_abs()),
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Catalog(Mutex<Remembered>);
+
+#[derive(Default)]
+struct Remembered {
+    /// With the count of policy changes and the time at which it was read.
+    by_name: HashMap<TopicName, (Described, u64, Duration)>,
+    by_id: HashMap<u128, TopicName>,
+}
+
+impl Catalog {
+    fn lock(&self) -> MutexGuard<'_, Remembered> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Kafka {
+    /// As it was at most `age_max` ago; `None` if it does not exist.
+    pub(crate) async fn describe(
+        &self,
+        topic: &TopicName,
+        age_max: Duration,
+    ) -> Result<Option<Described>, StoreError> {
+        let (changes, now) = (self.service.policies.changes().count(), self.service.clock.now());
+        let known = self.state.catalog.lock().by_name.get(topic).cloned();
+        if let Some((known, ..)) =
+            known.as_ref().filter(|(_, at_changes, at)| *at_changes == changes && now < *at + age_max)
+        {
+            return Ok(Some(known.clone()));
+        }
+        let read = tokio::select! {
+            read = self.read_described(topic) => read,
+            () = self.service.clock.sleep(PATIENCE) => Err(StoreError::Metadata("it does not answer".into())),
+        };
+        let Remembered { by_name, by_id } = &mut *self.state.catalog.lock();
+        match read {
+            Ok(Some(described)) => {
+                if by_id.len() >= REMEMBERED_MAX {
+                    (*by_name, *by_id) = Default::default();
+                }
+                by_id.insert(described.id, topic.clone());
+                by_name.insert(topic.clone(), (described.clone(), changes, now));
+                Ok(Some(described))
+            }
+            Ok(None) => {
+                by_name.remove(topic);
+                Ok(None)
+            }
+            Err(error) => known.map(|(known, ..)| Some(known)).ok_or(error),
+        }
+    }
+
+    /// The topic that had this id when it was described here.
+    pub(crate) fn topic_of_id(&self, id: u128) -> Option<TopicName> {
+        self.state.catalog.lock().by_id.get(&id).cloned()
+    }
+
+    async fn read_described(&self, topic: &TopicName) -> Result<Option<Described>, StoreError> {
+        let partitioned = match self.service.topics.partitions_for_use(topic, false).await {
+            Ok(partitions) => partitions,
+            Err(LoadError::Store(error)) => return Err(error),
+            Err(_) => return Ok(None),
+        };
+        // Not from the cache: another broker may have created the topic this moment, and an id must never change.
+        let own = self.service.store.topic_policies(topic).await?.unwrap_or_default();
+        let drawn = own.get(OWN_PROPERTY).and_then(|own| u128::from_str_radix(own["id"].as_str()?, 16).ok());
+        let id = match drawn {
+            Some(id) => id,
+            None => {
+                let Some(incarnation) = self.service.store.incarnation(topic).await? else { return Ok(None) };
+                derived_id(topic, incarnation)
+            }
+        };
+        Ok(Some(Described { name: topic.clone(), id, partitioned }))
+    }
+}
+
+/// Incarnation 0 must give the id that release 0b170d4 derived from the name, because committed offsets are stored with it.
+fn derived_id(topic: &TopicName, incarnation: u64) -> u128 {
+    let name = topic.as_str().as_bytes();
+    let of_name = [crc32, crc32c, murmur3_32].iter().fold(1, |id, hash| id << 32 | u128::from(hash(name)));
+    of_name ^ u128::from(incarnation)
+}

@@ -1,0 +1,231 @@
+//! CreateTopics, DeleteTopics and CreatePartitions, and the topic that a client's first use creates.
+
+use std::time::Duration;
+
+use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_core::service::partitions;
+use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::create_partitions_request::{
+    CreatePartitionsRequestData, CreatePartitionsTopic,
+};
+use magnetar_proto::kafka::messages::create_partitions_response::{
+    CreatePartitionsResponseData, CreatePartitionsTopicResult,
+};
+use magnetar_proto::kafka::messages::create_topics_request::{CreatableTopic, CreateTopicsRequestData};
+use magnetar_proto::kafka::messages::create_topics_response::{
+    CreatableTopicConfigs, CreatableTopicResult, CreateTopicsResponseData,
+};
+use magnetar_proto::kafka::messages::delete_topics_request::DeleteTopicsRequestData;
+use magnetar_proto::kafka::messages::delete_topics_response::{
+    DeletableTopicResult, DeleteTopicsResponseData,
+};
+use magnetar_proto::kafka::{Code, id_of, text, uuid};
+use serde_json::{Map, json};
+
+use super::configs::rows;
+use super::context::{Context, Use};
+use super::refusal::{Refusal, told};
+use super::settings::{self, Configs};
+use super::state::Described;
+
+impl Context {
+    /// Creates a partitioned topic, so that it can grow. Returns its id, or `None` if the topic exists.
+    async fn create(
+        &self,
+        topic: &TopicName,
+        partitions: u32,
+        configs: &Configs,
+    ) -> Result<Option<u128>, Refusal> {
+        let service = &self.service;
+        // Small ids are reserved, and the tools take one that begins with a dash for a flag.
+        let id = u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64
+            | u128::from(service.random.next_u64());
+        let mut own = Map::from_iter([(OWN_PROPERTY.into(), json!({ "id": format!("{id:032x}") }))]);
+        settings::create(&mut own, service.policies.of(topic).await?.retention, configs)?;
+        match service.store.create_with_policies(topic, partitions, &own, service.config.max_partitions).await
+        {
+            Ok(()) => Ok(Some(id)),
+            Err(StoreError::Exists(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// For who may use it, where its namespace lets first use create topics.
+    pub(super) async fn create_by_use(&self, name: &str) -> Result<Described, Refusal> {
+        let topic = self.topic(name)?;
+        let partitions =
+            match self.service.topics.first_use(&topic).await?.ok_or(Code::UnknownTopicOrPartition)? {
+                0 => self.front.config.partitions,
+                partitions => partitions,
+            };
+        self.create(&topic, partitions, &Configs::new()).await?;
+        self.described(name, Use::See, Duration::ZERO).await
+    }
+
+    pub(super) async fn create_topics(
+        &self,
+        request: CreateTopicsRequestData,
+        _: &Header,
+    ) -> CreateTopicsResponseData {
+        let mut topics = Vec::new();
+        for asked in request.topics {
+            let created = self
+                .audited(
+                    "CreateTopics",
+                    asked.name.as_str(),
+                    self.create_asked(&asked, request.validate_only),
+                )
+                .await;
+            let (error_code, error_message) = told(&created);
+            topics.push(CreatableTopicResult {
+                name: asked.name,
+                error_code,
+                error_message,
+                ..created.unwrap_or_default()
+            });
+        }
+        CreateTopicsResponseData { topics, ..Default::default() }
+    }
+
+    /// Copies are the bookies' business: any replication factor is taken, and of an assignment only its length.
+    async fn create_asked(
+        &self,
+        asked: &CreatableTopic,
+        is_trial: bool,
+    ) -> Result<CreatableTopicResult, Refusal> {
+        let topic = self.topic(asked.name.as_str())?;
+        self.check_topic(&topic, Use::Administer).await?;
+        let partitions = match asked.num_partitions {
+            -1 if asked.assignments.is_empty() => self.front.config.partitions,
+            -1 => self.check_count(asked.assignments.len() as i32)?,
+            count => self.check_count(count)?,
+        };
+        if asked.replication_factor == 0 || asked.replication_factor < -1 {
+            return Err(Refusal::new(
+                Code::InvalidReplicationFactor,
+                "the replication factor is at least 1, or -1",
+            ));
+        }
+        let mut configs = Configs::new();
+        for config in &asked.configs {
+            let value = config.value.as_ref().map_or("", |value| value.as_str());
+            settings::check(config.name.as_str(), value)?;
+            configs.insert(config.name.to_string(), value.into());
+        }
+        settings::check_together(&configs)?;
+        let exists =
+            || Refusal::new(Code::TopicAlreadyExists, format!("Topic '{}' already exists.", asked.name));
+        let id = match self.service.topics.partitions_for_use(&topic, false).await {
+            Ok(_) => return Err(exists()),
+            Err(LoadError::NotFound(_)) if is_trial => 0,
+            Err(LoadError::NotFound(_)) => {
+                self.create(&topic, partitions, &configs).await?.ok_or_else(exists)?
+            }
+            // Clients would try again, were they told that the topic is unknown.
+            Err(error @ LoadError::UnknownNamespace(_)) => {
+                return Err(Refusal::new(Code::InvalidTopicException, error));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let configs = rows(&configs).into_iter().map(|row| CreatableTopicConfigs {
+            name: row.name,
+            value: row.value,
+            config_source: row.config_source,
+            ..Default::default()
+        });
+        Ok(CreatableTopicResult {
+            topic_id: uuid(id),
+            num_partitions: partitions.cast_signed(),
+            replication_factor: 1,
+            configs: Some(configs.collect()),
+            ..Default::default()
+        })
+    }
+
+    fn check_count(&self, count: i32) -> Result<u32, Refusal> {
+        let max = self.service.config.max_partitions;
+        let allowed = u32::try_from(count).ok().filter(|count| (1..=max).contains(count));
+        allowed.ok_or_else(|| {
+            Refusal::new(
+                Code::InvalidPartitions,
+                format!("a topic may have 1 to {max} partitions, not {count}"),
+            )
+        })
+    }
+
+    /// Whoever is connected to it, as in Kafka.
+    pub(super) async fn delete_topics(
+        &self,
+        request: DeleteTopicsRequestData,
+        _: &Header,
+    ) -> DeleteTopicsResponseData {
+        let named = request.topic_names.into_iter().map(|name| (Some(name), 0));
+        let mut responses = Vec::new();
+        for (name, id) in Vec::from_iter(
+            named.chain(request.topics.into_iter().map(|topic| (topic.name, id_of(topic.topic_id)))),
+        ) {
+            let delete = async {
+                let topic = match &name {
+                    Some(name) => self.described(name.as_str(), Use::Administer, Duration::ZERO).await?,
+                    None => self.by_id(id, Use::Administer).await?,
+                };
+                match topic.partitioned {
+                    0 => self.service.delete_plain(&topic.name).await?,
+                    _ => self.service.delete_partitioned(&topic.name, true).await?,
+                }
+                Ok(topic)
+            };
+            let called = name.as_ref().map_or_else(|| uuid(id).to_string(), ToString::to_string);
+            let deleted = self.audited("DeleteTopics", &called, delete).await;
+            let ((error_code, error_message), topic) = (told(&deleted), deleted.ok());
+            let (topic_id, name) = (
+                uuid(topic.as_ref().map_or(id, |topic| topic.id)),
+                name.or(topic.map(|topic| text(self.spelled(&topic.name)))),
+            );
+            responses.push(DeletableTopicResult {
+                name,
+                topic_id,
+                error_code,
+                error_message,
+                ..Default::default()
+            });
+        }
+        DeleteTopicsResponseData { responses, ..Default::default() }
+    }
+
+    pub(super) async fn create_partitions(
+        &self,
+        request: CreatePartitionsRequestData,
+        _: &Header,
+    ) -> CreatePartitionsResponseData {
+        let mut results = Vec::new();
+        for asked in request.topics {
+            let grown = self
+                .audited("CreatePartitions", asked.name.as_str(), self.grow(&asked, request.validate_only))
+                .await;
+            let (error_code, error_message) = told(&grown);
+            results.push(CreatePartitionsTopicResult {
+                name: asked.name,
+                error_code,
+                error_message,
+                ..Default::default()
+            });
+        }
+        CreatePartitionsResponseData { results, ..Default::default() }
+    }
+
+    async fn grow(&self, asked: &CreatePartitionsTopic, is_trial: bool) -> Result<(), Refusal> {
+        let topic = self.described(asked.name.as_str(), Use::Administer, Duration::ZERO).await?;
+        let invalid = |reason| Err(Refusal::new(Code::InvalidPartitions, reason));
+        match (topic.partitioned, self.check_count(asked.count)?) {
+            (0, _) => invalid("the topic was created without partitions, and cannot get any".into()),
+            (has, count) if count <= has => {
+                invalid(format!("the topic has {has} partitions; their number can only grow"))
+            }
+            _ if is_trial => Ok(()),
+            (_, count) => Ok(partitions::grow(&self.service, &topic.name, count).await?),
+        }
+    }
+}

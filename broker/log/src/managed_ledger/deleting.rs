@@ -1,0 +1,65 @@
+//! Deletes a managed ledger. Each ledger leaves the metadata store in the same transaction as its place in the list, so a
+//! crash leaves no ledger that nothing names and that would keep its messages on the bookies.
+
+use magnetar_common::metadata::{MetadataError, Op, SharedMetadata, Version};
+use magnetar_ledger::Client;
+use magnetar_proto::ids::LedgerId;
+
+use super::error::MlError;
+use super::shell::ManagedLedger;
+use super::tail::Tail;
+
+/// Ledgers deleted in one transaction. By default etcd accepts 128 operations.
+pub(super) const LEDGERS_PER_TRANSACTION: usize = 100;
+
+impl ManagedLedger {
+    /// Applies `op` only if no other broker has taken the topic over.
+    pub async fn write_as_owner(&mut self, op: Op) -> Result<(), MlError> {
+        self.stop_changes().await?;
+        self.env.metadata.transact(vec![self.info.unchanged(), op]).await?;
+        Ok(())
+    }
+
+    /// Deletes the topic's record and its ledgers, confirmed or not. The cursors must be gone.
+    ///
+    /// # Errors
+    /// [`MlError::Fenced`] when another broker has taken the topic over. Nothing is deleted after that.
+    pub async fn delete(mut self) -> Result<(), MlError> {
+        self.stop_changes().await?;
+        self.tail = Tail::Idle;
+        let ledgers: Vec<LedgerId> = self.ledgers().iter().map(|(id, _)| id).collect();
+        let mut batches = ledgers.chunks(LEDGERS_PER_TRANSACTION);
+        let last = batches.next_back().unwrap_or_default();
+        for batch in batches {
+            self.info.delete_ledgers(batch).await?;
+        }
+        self.info.delete(last).await
+    }
+
+    /// Waits until the stored record is up to date and no new ledger will be added to it.
+    async fn stop_changes(&mut self) -> Result<(), MlError> {
+        self.stopping = true;
+        while self.creating.is_some() {
+            let step = self.step().await;
+            self.on_step(step);
+        }
+        self.settle().await
+    }
+}
+
+/// Applies `op` and deletes the ledgers in one transaction. Ledgers that are already gone are skipped.
+pub(crate) async fn transact_deleting(
+    metadata: &SharedMetadata,
+    op: Op,
+    ledgers: &[LedgerId],
+) -> Result<Vec<Option<Version>>, MetadataError> {
+    let mut ops: Vec<Op> = [op].into_iter().chain(ledgers.iter().copied().map(Client::deletion)).collect();
+    loop {
+        let outcome = metadata.transact(ops.clone()).await;
+        let Err(MetadataError::NotFound { key }) = &outcome else { return outcome };
+        match ops.iter().position(|op| op.key() == key) {
+            Some(missing) if missing > 0 => drop(ops.remove(missing)),
+            _ => return outcome,
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The record of a managed ledger in the metadata store: Pulsar's `ManagedLedgerInfo`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::pulsar::managed_ledger::{self as wire, managed_ledger_info};
+use prost::Message;
+
+use super::error::MlError;
+use super::indexing::Indexes;
+use super::ledger_list::{LedgerInfo, LedgerList, LedgerState};
+use super::mark_delete::MarkDelete;
+
+/// The position of the last entry (`ledger:entry`), kept when all ledgers with entries are gone. Pulsar
+/// preserves the property; if it has stored entries since, a listed ledger has a later position, which
+/// counts.
+const LET_GO_PROPERTY: &str = "magnetar.let-go";
+
+/// The time before which no entry of the listed ledgers was stored, in ms since 1970. Pulsar does not update
+/// it: then it is too early, never too late.
+const BEGAN_PROPERTY: &str = "magnetar.began";
+
+/// The index of the first message behind the ledgers that have [`INDEXES_PROPERTY`]. There only if the log is indexed.
+const NEXT_INDEX_PROPERTY: &str = "magnetar.next-index";
+
+/// The position of the last entry that has expired, while its ledger is listed.
+const EXPIRED_PROPERTY: &str = "magnetar.expired";
+
+/// `since closed owner`: see [`Unused`]. It counts only if that owner wrote the record, because brokers that do not know the
+/// property carry it along.
+const UNUSED_PROPERTY: &str = "magnetar.unused";
+
+/// Of a closed ledger: see [`Indexes`].
+const INDEXES_PROPERTY: &str = "magnetar.indexes";
+
+/// Holds [`Record::incarnation`].
+const INCARNATION_PROPERTY: &str = "magnetar.incarnation";
+
+/// A topic had no client when its owner closed it. Both times are in ms since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unused {
+    pub since_ms: u64,
+    pub closed_ms: u64,
+}
+
+/// What the record says.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Record {
+    /// The ledgers in order.
+    pub(super) list: LedgerList,
+    /// Where the topic ends, once it is terminated.
+    pub(super) terminated: Option<MarkDelete>,
+    /// Properties of the topic, such as its epoch.
+    pub properties: BTreeMap<String, String>,
+    /// The owner that wrote it, a random number. 0 in what Pulsar wrote.
+    pub(super) owner: u64,
+    /// A random number that distinguishes this topic from earlier ones of the same name. It is `None` in records that
+    /// Apache Pulsar or release 0b170d4 and older created.
+    pub(super) incarnation: Option<u64>,
+    pub(super) unused: Option<Unused>,
+}
+
+impl Record {
+    /// A sealed ledger is written as an open one: its end is a plan until all of it is confirmed, and recovery must
+    /// look for itself.
+    pub(super) fn encode(&self) -> Bytes {
+        let let_go = self.list.let_go().map(|last| key_value(LET_GO_PROPERTY, &last.to_string()));
+        let began = Some(self.list.began_ms()).filter(|began| *began > 0);
+        let began = began.map(|began| key_value(BEGAN_PROPERTY, &began.to_string()));
+        // What was appended to an open ledger may not survive: the next owner counts from where that ledger begins.
+        let open = self.list.iter().filter(|(_, info)| !matches!(info.state, LedgerState::Closed { .. }));
+        let next_index =
+            open.filter_map(|(_, info)| Some(info.indexes?.first)).chain(self.list.next_index()).next();
+        let next_index = next_index.map(|index| key_value(NEXT_INDEX_PROPERTY, &index.to_string()));
+        let incarnation = self.incarnation.map(|number| key_value(INCARNATION_PROPERTY, &number.to_string()));
+        let expired = self.list.expired().map(|last| key_value(EXPIRED_PROPERTY, &last.to_string()));
+        let unused = self.unused.map(|Unused { since_ms, closed_ms }| {
+            key_value(UNUSED_PROPERTY, &format!("{since_ms} {closed_ms} {}", self.owner))
+        });
+        let own = [let_go, began, next_index, expired, unused, incarnation];
+        let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
+        let info = wire::ManagedLedgerInfo {
+            ledger_info: self.list.iter().map(|(id, info)| encode_ledger(id, info)).collect(),
+            terminated_position: self.terminated.map(|mark| {
+                let (ledger_id, entry_id) = mark.to_wire();
+                wire::NestedPositionInfo { ledger_id, entry_id }
+            }),
+            properties: properties.chain(own.into_iter().flatten()).collect(),
+            magnetar_owner: Some(self.owner).filter(|owner| *owner != 0),
+        };
+        info.encode_to_vec().into()
+    }
+
+    /// Nothing but closed ledgers counts as confirmed.
+    pub(super) fn decode(name: &str, bytes: &[u8]) -> Result<Self, MlError> {
+        let corrupt = |reason: String| MlError::Corrupt { name: name.to_owned(), reason };
+        let info = wire::ManagedLedgerInfo::decode(bytes).map_err(|error| corrupt(error.to_string()))?;
+        let mut ledgers = BTreeMap::new();
+        for ledger in info.ledger_info {
+            let (id, decoded) = decode_ledger(ledger).map_err(|reason| corrupt(reason.to_owned()))?;
+            if ledgers.insert(id, decoded).is_some() {
+                return Err(corrupt(format!("ledger {id} is listed twice")));
+            }
+        }
+        let terminated = match info.terminated_position {
+            None => None,
+            Some(at) => Some(
+                MarkDelete::from_wire(at.ledger_id, at.entry_id)
+                    .ok_or_else(|| corrupt("the terminated position has no ledger".into()))?,
+            ),
+        };
+        let pairs = info.properties.into_iter().map(|pair| (pair.key, pair.value));
+        let mut properties: BTreeMap<String, String> = pairs.collect();
+        let mut list = LedgerList::new(ledgers);
+        if let Some(let_go) = properties.remove(LET_GO_PROPERTY) {
+            let last = parse_position(&let_go).ok_or_else(|| corrupt(format!("{let_go} is no position")))?;
+            list = list.after(last);
+        }
+        if let Some(began) = properties.remove(BEGAN_PROPERTY) {
+            list.begin(began.parse().map_err(|_| corrupt(format!("{began} is no time")))?);
+        }
+        if let Some(index) = properties.remove(NEXT_INDEX_PROPERTY) {
+            list.index_from(index.parse().map_err(|_| corrupt(format!("{index} is no index")))?);
+        }
+        if let Some(expired) = properties.remove(EXPIRED_PROPERTY) {
+            list.expire(
+                parse_position(&expired).ok_or_else(|| corrupt(format!("{expired} is no position")))?,
+            );
+        }
+        let owner = info.magnetar_owner.unwrap_or(0);
+        let unused = properties.remove(UNUSED_PROPERTY).and_then(|text| parse_unused(&text, owner));
+        let incarnation = properties
+            .remove(INCARNATION_PROPERTY)
+            .map(|text| text.parse().map_err(|_| corrupt(format!("the incarnation {text} is not a number"))))
+            .transpose()?;
+        Ok(Self { list, terminated, properties, owner, incarnation, unused })
+    }
+}
+
+fn encode_ledger(id: LedgerId, info: &LedgerInfo) -> managed_ledger_info::LedgerInfo {
+    let closed = match info.state {
+        LedgerState::Closed { entries, size, closed_at_ms } => {
+            Some((entries as i64, size as i64, closed_at_ms as i64))
+        }
+        LedgerState::Open | LedgerState::Sealed { .. } => None,
+    };
+    let indexes = closed.and(info.indexes).map(|indexes| key_value(INDEXES_PROPERTY, &indexes.to_string()));
+    managed_ledger_info::LedgerInfo {
+        ledger_id: id.to_wire(),
+        entries: closed.map(|(entries, _, _)| entries),
+        size: closed.map(|(_, size, _)| size),
+        timestamp: Some(closed.map_or(0, |(_, _, at)| at)),
+        offload_context: info.offload.clone(),
+        properties: info.properties.iter().map(|(key, value)| key_value(key, value)).chain(indexes).collect(),
+    }
+}
+
+/// A ledger without a time of closing and without entries is open: Pulsar writes zeros for it.
+fn decode_ledger(wire: managed_ledger_info::LedgerInfo) -> Result<(LedgerId, LedgerInfo), &'static str> {
+    let id = LedgerId::from_wire(wire.ledger_id).ok_or("a ledger id is negative")?;
+    let number =
+        |value: Option<i64>| u64::try_from(value.unwrap_or(0)).map_err(|_| "a ledger's size is negative");
+    let (entries, size, closed_at_ms) = (number(wire.entries)?, number(wire.size)?, number(wire.timestamp)?);
+    let state = if entries == 0 && closed_at_ms == 0 {
+        LedgerState::Open
+    } else {
+        LedgerState::Closed { entries, size, closed_at_ms }
+    };
+    let mut properties: Vec<_> = wire.properties.into_iter().map(|pair| (pair.key, pair.value)).collect();
+    let indexes = properties.extract_if(.., |(key, _)| key == INDEXES_PROPERTY).last();
+    let indexes = indexes.map(|(_, text)| Indexes::parse(&text).ok_or("a ledger's indexes are malformed"));
+    Ok((id, LedgerInfo { state, properties, offload: wire.offload_context, indexes: indexes.transpose()? }))
+}
+
+fn parse_unused(text: &str, owner: u64) -> Option<Unused> {
+    let mut numbers = text.split(' ').map(|word| word.parse().ok());
+    let unused = Unused { since_ms: numbers.next()??, closed_ms: numbers.next()?? };
+    (numbers.next()? == Some(owner)).then_some(unused)
+}
+
+pub fn parse_position(text: &str) -> Option<Position> {
+    let (ledger, entry) = text.split_once(':')?;
+    Some(Position::new(LedgerId(ledger.parse().ok()?), EntryId(entry.parse().ok()?)))
+}
+
+fn key_value(key: &str, value: &str) -> wire::KeyValue {
+    wire::KeyValue { key: key.to_owned(), value: value.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_record_survives_encoding_and_a_sealed_ledger_comes_back_open() {
+        let mut record = Record { terminated: Some(MarkDelete::before(LedgerId(7))), ..Record::default() };
+        record.list.push_open(LedgerId(3));
+        record.list.set_state(LedgerId(3), LedgerState::Closed { entries: 5, size: 50, closed_at_ms: 9 });
+        record.list.confirm(Position::new(LedgerId(3), EntryId(4)));
+        record.list.push_open(LedgerId(7));
+        record.properties.insert("pulsar.topic.epoch".into(), "3".into());
+        record.owner = 1 << 63;
+        assert_eq!(Record::decode("t", &record.encode()).unwrap(), record);
+        let sealed = {
+            let mut sealed = record.clone();
+            sealed.list.set_state(LedgerId(7), LedgerState::Sealed { entries: 4 });
+            sealed
+        };
+        assert_eq!(Record::decode("t", &sealed.encode()).unwrap(), record);
+    }
+
+    #[test]
+    fn the_last_position_is_kept_when_all_ledgers_are_gone() {
+        let last = Position::new(LedgerId(3), EntryId(4));
+        let mut record = Record::default();
+        record.list.push_open(LedgerId(3));
+        record.list.confirm(last);
+        record.list.set_state(LedgerId(3), LedgerState::Closed { entries: 5, size: 50, closed_at_ms: 9 });
+        record.list.remove(LedgerId(3));
+        assert_eq!(record.list.span(LedgerId(7)), (9, None));
+        for _ in 0..2 {
+            let decoded = Record::decode("t", &record.encode()).unwrap();
+            assert_eq!(decoded, record);
+            assert_eq!(decoded.list.last_confirmed(), Some(last));
+            // The next ledger has no entry yet.
+            record.list = LedgerList::new(BTreeMap::from([(LedgerId(7), LedgerInfo::open())])).after(last);
+            record.list.begin(9);
+        }
+    }
+
+    #[test]
+    fn the_next_owner_counts_from_where_the_first_open_ledger_begins() {
+        let of = |first, end| Indexes { first, end, time_max_ms: 5, is_stamped: true };
+        let mut record = Record::default();
+        for (id, indexes) in [(3, of(10, 20)), (4, of(20, 25)), (5, of(25, 26))] {
+            record.list.push_open(LedgerId(id));
+            record.list.set_indexes(LedgerId(id), indexes);
+        }
+        record.list.set_state(LedgerId(3), LedgerState::Closed { entries: 5, size: 50, closed_at_ms: 9 });
+        let list = Record::decode("t", &record.encode()).unwrap().list;
+        assert_eq!(Vec::from_iter(list.iter().map(|(_, info)| info.indexes)), [Some(of(10, 20)), None, None]);
+        assert_eq!(list.next_index(), Some(20));
+        (3..=5).for_each(|id| record.list.remove(LedgerId(id)));
+        assert_eq!(Record::decode("t", &record.encode()).unwrap().list.next_index(), Some(26));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_give_a_record_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let _ = Record::decode("t", &bytes);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! The managed ledger: the entries of a topic, in an ordered list of ledgers of which the last one takes
+//! appends.
+//!
+//! Owned by one topic, which appends through [`ManagedLedger`], waits on [`ManagedLedger::next`] and reads
+//! through an [`MlReader`]. It must never know what an entry means, who produced it or who has yet to consume
+//! it. Decisions (navigation, rollover, trimming, queueing during a rollover) are made in files without IO.
+
+mod append_queue;
+mod backlog;
+mod closing;
+mod config;
+mod deleting;
+mod error;
+mod expiry;
+mod housekeeping;
+mod idle;
+mod indexing;
+mod info;
+mod info_store;
+mod ledger_list;
+mod mark_delete;
+mod open;
+mod reader;
+mod rollover;
+mod shell;
+mod stored;
+mod tail;
+mod trim;
+
+#[cfg(test)]
+mod handover_tests;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_cluster;
+#[cfg(any(test, feature = "testing"))]
+pub mod test_store;
+#[cfg(test)]
+mod tests;
+
+pub use config::{MlConfig, MlEnv, Quorums, Retention};
+pub(crate) use deleting::transact_deleting;
+pub use error::{AppendRefused, MlError, Refusal};
+pub use housekeeping::MlStats;
+pub use indexing::Indexes;
+pub use info::{Unused, parse_position};
+pub(crate) use info_store::put_checked;
+pub use ledger_list::{LedgerInfo, LedgerList, LedgerState};
+pub use mark_delete::MarkDelete;
+pub use open::{Conditions, Found, exists};
+pub use reader::MlReader;
+pub use shell::{ManagedLedger, MlEvent};
+pub use stored::StoredLedgers;
+
+/// The property under which a topic's epoch is kept.
+pub const TOPIC_EPOCH_PROPERTY: &str = "pulsar.topic.epoch";

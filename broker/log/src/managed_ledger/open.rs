@@ -1,0 +1,231 @@
+//! Opens a managed ledger: fences and recovers the ledgers that an earlier owner left open.
+
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value, Version, version_of_put};
+use magnetar_ledger::{Client, Draft, LedgerError};
+use magnetar_proto::ids::LedgerId;
+
+use super::config::{MlConfig, MlEnv};
+use super::error::MlError;
+use super::info::Record;
+use super::info_store::InfoStore;
+use super::ledger_list::LedgerState;
+use super::shell::ManagedLedger;
+use super::stored::StoredLedgers;
+
+/// Tries to take over. Owners that do so at the same time make each other start again; more failures in a row
+/// mean that something else is wrong.
+const ATTEMPTS: usize = 8;
+
+/// Whether the managed ledger exists.
+pub async fn exists(metadata: &SharedMetadata, name: &str) -> Result<bool, MlError> {
+    Ok(metadata.get(&layout::managed_ledger(name)).await?.is_some())
+}
+
+/// Metadata checks that are part of the transaction that takes a managed ledger over. They keep a topic from being opened
+/// or created once its deletion has begun, however long ago the caller decided to open it.
+#[derive(Clone, Debug)]
+pub struct Conditions {
+    pub to_open: Vec<Op>,
+    /// Further checks for a managed ledger that does not exist yet. With `None` it is not created.
+    pub to_create: Option<Vec<Op>>,
+}
+
+impl Conditions {
+    /// The managed ledger is opened or created without any check.
+    pub const NONE: Conditions = Conditions { to_open: Vec::new(), to_create: Some(Vec::new()) };
+
+    /// The managed ledger is opened if it exists.
+    pub const EXISTING: Conditions = Conditions { to_open: Vec::new(), to_create: None };
+}
+
+/// The record of a managed ledger as read, if there was one, and an id for its next ledger.
+#[derive(Debug)]
+pub struct Found {
+    record: Option<Value>,
+    id: Option<LedgerId>,
+}
+
+impl Found {
+    /// Whether the last owner came to close it; true if there was none.
+    pub fn was_closed(&self, name: &str) -> bool {
+        let closed =
+            |record: &Value| StoredLedgers::decode(name, &record.bytes).map(|found| found.is_closed());
+        self.record.as_ref().is_none_or(|record| closed(record).unwrap_or(false))
+    }
+}
+
+impl ManagedLedger {
+    /// Opens the managed ledger, and creates it if it does not exist. Afterwards every entry that was ever
+    /// confirmed is there, and an older owner gets no more entries confirmed: its ledgers are fenced, and it
+    /// cannot change the list. No ledger is opened for appends: see [`Self::make_writable`].
+    pub async fn open(env: MlEnv, name: &str, config: MlConfig) -> Result<Self, MlError> {
+        let found = Self::look(&env, name, false).await?;
+        Self::open_found(env, name, config, found).await
+    }
+
+    /// Reads what [`open_found`](Self::open_found) needs, and changes nothing, so that it may run beside
+    /// other reads. With `for_writing`, `open_found` also creates a ledger for appends, unless the managed
+    /// ledger is terminated or there are too few bookies: then that is left to [`Self::make_writable`].
+    pub async fn look(env: &MlEnv, name: &str, for_writing: bool) -> Result<Found, MlError> {
+        let record = env.metadata.get(&layout::managed_ledger(name)).await?;
+        // The id is taken after the list was read, and is used only if the list has not changed since. So it
+        // is above the ids of all ledgers that the list ever had, deleted ones included. A cursor may stand
+        // behind a deleted ledger, and would take entries of a ledger with a lower id for consumed.
+        let id = match for_writing {
+            true => env.ledgers.new_id().await.inspect_err(|error| not_writable(name, error)).ok(),
+            false => None,
+        };
+        Ok(Found { record, id })
+    }
+
+    /// [`open`](Self::open), after a look at it. What has changed since is read again.
+    pub async fn open_found(env: MlEnv, name: &str, config: MlConfig, found: Found) -> Result<Self, MlError> {
+        let opened = Self::open_if(env, name, config, found, &Conditions::NONE).await?;
+        Ok(opened.expect("there is no condition that could fail"))
+    }
+
+    /// Does the same as [`open_found`](Self::open_found), but returns `None` if one of the conditions does not hold.
+    pub async fn open_if(
+        env: MlEnv,
+        name: &str,
+        config: MlConfig,
+        found: Found,
+        conditions: &Conditions,
+    ) -> Result<Option<Self>, MlError> {
+        let Some((info, draft)) = take_over(&env, name, &config, found, conditions).await? else {
+            return Ok(None);
+        };
+        let mut opened = Self::from_parts(env, name, config, info);
+        if let Some((draft, version)) = draft {
+            let writer = opened.env.ledgers.begin(draft, version);
+            opened.start_using(writer);
+        }
+        Ok(Some(opened))
+    }
+}
+
+/// Returns the record, and the ledger that was created for appends with the version of its record. Returns `None` if a
+/// condition does not hold.
+///
+/// One transaction writes the list, deletes the empty ledgers that it no longer names, and creates the new
+/// one. So a crash leaves neither an orphan nor a listed ledger that does not exist.
+async fn take_over(
+    env: &MlEnv,
+    name: &str,
+    config: &MlConfig,
+    mut found: Found,
+    conditions: &Conditions,
+) -> Result<Option<(InfoStore, Option<(Draft, Version)>)>, MlError> {
+    let key = layout::managed_ledger(name);
+    for _ in 0..ATTEMPTS {
+        let mut checks = conditions.to_open.clone();
+        let (mut record, expect) = match &found.record {
+            None => {
+                let Some(to_create) = &conditions.to_create else { return Ok(None) };
+                checks.extend_from_slice(to_create);
+                (Record { incarnation: Some(env.random.next_u64()), ..Record::default() }, Expect::Missing)
+            }
+            Some(value) => (Record::decode(name, &value.bytes)?, Expect::Version(value.version)),
+        };
+        let empty = match recover_open_ledgers(env, config, &mut record).await {
+            Ok(empty) => empty,
+            // An empty ledger goes together with its place in the list: unless that is as it was, this was the old owner's
+            // last write, and there is another look to take.
+            Err(error @ MlError::Ledger(LedgerError::NoSuchLedger(_))) => {
+                let version = |found: &Found| found.record.as_ref().map(|value| value.version);
+                let again = ManagedLedger::look(env, name, found.id.is_some()).await?;
+                if version(&again) == version(&found) {
+                    return Err(error);
+                }
+                found = again;
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        let draft = found.id.and_then(|id| draft(env, name, config, &record, id));
+        if let Some(draft) = &draft {
+            if record.list.is_empty() {
+                record.list.begin(env.clock.unix_ms());
+            }
+            record.list.push_open(draft.id());
+        }
+        // Always written: the new version keeps an older owner from adding a ledger, and the new owner number
+        // keeps any other owner from taking this for its own write.
+        record.owner = env.random.next_u64();
+        // The new owner may have clients and then crash, so the stored record must not say that the topic is unused.
+        let unused = record.unused.take();
+        let put = Op::Put { key: key.clone(), value: record.encode(), expect, lease: None };
+        let deletions = empty.into_iter().map(Client::deletion);
+        let ops =
+            [put].into_iter().chain(checks.clone()).chain(deletions).chain(draft.as_ref().map(Draft::put));
+        match env.metadata.transact(ops.collect()).await {
+            Ok(versions) => {
+                // The list's put is the first one, the ledger's the last.
+                let mut info = store(env, name, record, version_of_put(versions.first())?);
+                info.found_unused = unused;
+                let draft = match draft {
+                    Some(draft) => Some((draft, version_of_put(versions.last())?)),
+                    None => None,
+                };
+                return Ok(Some((info, draft)));
+            }
+            Err(MetadataError::Conflict { key }) if checks.iter().any(|check| check.key() == key) => {
+                return Ok(None);
+            }
+            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
+                found = ManagedLedger::look(env, name, found.id.is_some()).await?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(MlError::Fenced(name.to_owned()))
+}
+
+/// `None`: no ledger can be opened for appends now.
+fn draft(env: &MlEnv, name: &str, config: &MlConfig, record: &Record, id: LedgerId) -> Option<Draft> {
+    if record.terminated.is_some() || !record.list.may_follow(id) {
+        return None;
+    }
+    let drafted = env.ledgers.draft(id, config.ledger_options(name, None));
+    drafted.inspect_err(|error| not_writable(name, error)).ok()
+}
+
+fn not_writable(managed_ledger: &str, error: &LedgerError) {
+    tracing::debug!(managed_ledger, %error, "open it to write at once");
+}
+
+/// Recovers open ledgers, oldest first. An owner that has crashed may have left two: the full one and the
+/// next. Returns the ids of those that are empty, which leave the list.
+async fn recover_open_ledgers(
+    env: &MlEnv,
+    config: &MlConfig,
+    record: &mut Record,
+) -> Result<Vec<LedgerId>, MlError> {
+    let open: Vec<LedgerId> =
+        record.list.iter().filter(|(_, info)| info.state == LedgerState::Open).map(|(id, _)| id).collect();
+    let mut empty = Vec::new();
+    for id in open {
+        let reader = env.ledgers.recover(id, &config.password).await?;
+        match reader.last_entry() {
+            None => {
+                record.list.remove(id);
+                empty.push(id);
+            }
+            Some(last) => {
+                let state = LedgerState::Closed {
+                    entries: last.0 + 1,
+                    size: reader.length(),
+                    closed_at_ms: env.clock.unix_ms(),
+                };
+                record.list.set_state(id, state);
+                record.list.confirm(magnetar_proto::ids::Position::new(id, last));
+            }
+        }
+    }
+    Ok(empty)
+}
+
+fn store(env: &MlEnv, name: &str, record: Record, version: Version) -> InfoStore {
+    InfoStore::new(env.metadata.clone(), env.clock.clone(), name, record, version)
+}

@@ -1,0 +1,86 @@
+//! Three bookies and a ledger client, for the tests of managed ledgers and cursors.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_common::Environment;
+use magnetar_ledger::{Client, ClientConfig};
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_test_bookies::Bookies;
+
+use super::test_store::Lost;
+use super::{ManagedLedger, MlConfig, MlEnv, MlEvent};
+
+pub struct Cluster {
+    pub env: MlEnv,
+    bookies: Bookies,
+}
+
+impl Cluster {
+    pub async fn start() -> Self {
+        let bookies = Bookies::start(3).await;
+        let (metadata, environment) = (bookies.metadata.clone(), Environment::system());
+        let (clock, random) = (environment.clock.clone(), environment.random.clone());
+        let ledgers =
+            Client::new(metadata.clone(), environment, ClientConfig::default()).await.expect("a client");
+        Self { env: MlEnv { ledgers, metadata, clock, random }, bookies }
+    }
+
+    pub async fn open(&self, config: MlConfig) -> ManagedLedger {
+        ManagedLedger::open(self.env.clone(), NAME, config).await.expect("opened")
+    }
+
+    /// As seen by an owner whose store is lost at its transaction after the next `left` ones, applied or not.
+    pub fn env_lost_after(&self, left: usize, applies: bool) -> MlEnv {
+        let store = Lost { store: self.env.metadata.clone(), left: left.into(), applies };
+        MlEnv { metadata: Arc::new(store), ..self.env.clone() }
+    }
+
+    pub async fn ledger_exists(&self, id: LedgerId) -> bool {
+        self.env.ledgers.metadata(id).await.is_ok()
+    }
+
+    pub async fn stop(self) {
+        self.bookies.stop_all().await;
+    }
+}
+
+pub const NAME: &str = "public/default/persistent/topic";
+
+/// Rolls over after a few entries.
+pub fn small_ledgers() -> MlConfig {
+    MlConfig { max_entries_per_ledger: 10, ..MlConfig::default() }
+}
+
+pub fn payload(number: usize) -> Bytes {
+    Bytes::from(format!("entry {number}"))
+}
+
+/// Waits until this position is confirmed.
+pub async fn confirmed(ml: &mut ManagedLedger, position: Position) {
+    while ml.last_confirmed().is_none_or(|last| last < position) {
+        if let MlEvent::Failed(error) = ml.next().await {
+            panic!("{error}");
+        }
+    }
+}
+
+pub async fn append(ml: &mut ManagedLedger, numbers: std::ops::Range<usize>) -> Vec<Position> {
+    ml.make_writable().await.expect("writable");
+    let positions: Vec<Position> = numbers.map(|number| ml.append(payload(number)).expect("taken")).collect();
+    confirmed(ml, *positions.last().expect("some")).await;
+    positions
+}
+
+/// Everything that is there, read in small steps.
+pub async fn read_all(ml: &ManagedLedger) -> Vec<(Position, Bytes)> {
+    let (reader, mut all) = (ml.reader(), Vec::new());
+    let Some(up_to) = ml.last_confirmed() else { return all };
+    let mut from = Position::new(LedgerId(0), EntryId(0));
+    loop {
+        let batch = reader.read(from, 7, 50, up_to).await.expect("readable");
+        let Some((last, _)) = batch.last() else { return all };
+        from = ml.ledgers().next_valid(*last);
+        all.extend(batch);
+    }
+}

@@ -1,0 +1,127 @@
+//! The compressions of batches.
+
+use std::io::{Read, Write};
+
+use bytes::Bytes;
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
+use flate2::write::{GzEncoder, ZlibEncoder};
+use magnetar_proto::kafka::batch::Codec;
+use magnetar_proto::pulsar::api::CompressionType;
+
+/// A batch that claims to be larger is not looked into: no client makes one of more than a few MiB.
+pub(super) const INFLATED_BYTES_MAX: usize = 64 << 20;
+
+/// `None`: it is not what it claims to be. Takes no more memory than `size`, which the metadata gives.
+pub fn inflate(compression: CompressionType, payload: &Bytes, size: u32) -> Option<Bytes> {
+    let size = usize::try_from(size).ok().filter(|size| *size <= INFLATED_BYTES_MAX)?;
+    let plain = match compression {
+        CompressionType::None => return Some(payload.clone()),
+        CompressionType::Lz4 => lz4_flex::block::decompress(payload, size).ok()?,
+        CompressionType::Zlib => {
+            let mut plain = Vec::new();
+            ZlibDecoder::new(&payload[..]).take(size as u64 + 1).read_to_end(&mut plain).ok()?;
+            plain
+        }
+        CompressionType::Zstd => zstd::bulk::decompress(payload, size).ok()?,
+        CompressionType::Snappy => {
+            snap::raw::decompress_len(payload).ok().filter(|len| *len <= size)?;
+            snap::raw::Decoder::new().decompress_vec(payload).ok()?
+        }
+    };
+    (plain.len() == size).then(|| plain.into())
+}
+
+/// The records of a batch of Kafka's. `None`: they are not what they claim to be, or too large.
+pub(super) fn inflate_records(codec: Codec, packed: Bytes) -> Option<Bytes> {
+    let reader: Box<dyn Read> = match codec {
+        Codec::None => return Some(packed),
+        Codec::Snappy => return inflate_snappy(&packed),
+        Codec::Gzip => Box::new(MultiGzDecoder::new(&packed[..])),
+        Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(&packed[..])),
+        Codec::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(&packed[..]).ok()?),
+    };
+    let mut plain = Vec::new();
+    reader.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(&mut plain).ok()?;
+    (plain.len() <= INFLATED_BYTES_MAX).then(|| plain.into())
+}
+
+/// Compresses the records of a batch that came with `codec`. Gzip stands in for Snappy and LZ4, whose framing differs between
+/// clients. Returns `None` if the compressor fails.
+pub(super) fn deflate_records(codec: Codec, plain: Bytes) -> Option<(Codec, Bytes)> {
+    match codec {
+        Codec::None => Some((codec, plain)),
+        Codec::Zstd => Some((codec, deflate(CompressionType::Zstd, plain)?)),
+        Codec::Gzip | Codec::Snappy | Codec::Lz4 => {
+            let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(&plain).ok()?;
+            Some((Codec::Gzip, encoder.finish().ok()?.into()))
+        }
+    }
+}
+
+/// Java's clients write a magic, two versions, and blocks behind their lengths; others one bare block.
+fn inflate_snappy(packed: &[u8]) -> Option<Bytes> {
+    let mut plain = Vec::new();
+    let mut add = |block: &[u8]| {
+        snap::raw::decompress_len(block).ok().filter(|len| plain.len() + len <= INFLATED_BYTES_MAX)?;
+        plain.extend(snap::raw::Decoder::new().decompress_vec(block).ok()?);
+        Some(())
+    };
+    match packed.strip_prefix(b"\x82SNAPPY\0") {
+        None => add(packed)?,
+        Some(framed) => {
+            let mut rest = framed.get(8..)?;
+            while let Some((length, behind)) = rest.split_first_chunk() {
+                let block;
+                (block, rest) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+                add(block)?;
+            }
+        }
+    }
+    Some(plain.into())
+}
+
+/// `None`: the compressor failed, which it has no reason to.
+pub fn deflate(compression: CompressionType, plain: Bytes) -> Option<Bytes> {
+    let compressed = match compression {
+        CompressionType::None => return Some(plain),
+        CompressionType::Lz4 => lz4_flex::block::compress(&plain),
+        CompressionType::Zlib => {
+            let mut encoder = ZlibEncoder::new(Vec::new(), flate2::Compression::default());
+            encoder.write_all(&plain).ok()?;
+            encoder.finish().ok()?
+        }
+        CompressionType::Zstd => zstd::bulk::compress(&plain, zstd::DEFAULT_COMPRESSION_LEVEL).ok()?,
+        CompressionType::Snappy => snap::raw::Encoder::new().compress_vec(&plain).ok()?,
+    };
+    Some(compressed.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use CompressionType::{Lz4, None, Snappy, Zlib, Zstd};
+
+    use super::*;
+
+    #[test]
+    fn what_was_compressed_comes_back() {
+        let plain = Bytes::from("so much of the same, so much of the same, ".repeat(100));
+        for compression in [None, Lz4, Zlib, Zstd, Snappy] {
+            let small = deflate(compression, plain.clone()).expect("compressed");
+            assert!(compression == None || small.len() < plain.len() / 4, "{compression:?}");
+            assert_eq!(inflate(compression, &small, plain.len() as u32), Some(plain.clone()));
+        }
+    }
+
+    #[test]
+    fn a_payload_that_lies_about_its_size_is_refused() {
+        let plain = Bytes::from(vec![7; 100_000]);
+        for compression in [Lz4, Zlib, Zstd, Snappy] {
+            let bomb = deflate(compression, plain.clone()).expect("compressed");
+            for size in [0, 99_999, u32::MAX] {
+                assert_eq!(inflate(compression, &bomb, size), Option::None, "{compression:?} {size}");
+            }
+            assert_eq!(inflate(compression, &Bytes::from_static(b"nonsense"), 20), Option::None);
+        }
+    }
+}

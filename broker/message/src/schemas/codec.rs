@@ -1,0 +1,235 @@
+//! A payload as text that a person can read and change, and that text as a payload.
+
+use std::borrow::Cow;
+use std::io::{self, Write};
+
+use magnetar_common::text::{from_hex, hex};
+use magnetar_proto::pulsar::api::schema::Type;
+use magnetar_proto::pulsar::api::{self};
+use prost_reflect::MessageDescriptor;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{avro, key_value, protobuf_json};
+
+/// Of the JSON of one payload: a few bytes can claim a list without end.
+const JSON_BYTES_MAX: usize = 7 << 20;
+/// Of a text with the escapes of terminals, each of which takes six bytes in JSON.
+const COLOURED_BYTES_MAX: usize = 1 << 20;
+
+/// What the text of a payload is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Format {
+    /// The bytes themselves.
+    Text,
+    /// JSON that stands for the bytes, by their schema.
+    Decoded,
+    Hex,
+    /// The message has no value, which is not the same as an empty one.
+    Null,
+}
+
+/// For the payloads of one schema. The default is for those without.
+#[derive(Default)]
+pub struct Codec(Kind);
+
+#[derive(Default)]
+enum Kind {
+    #[default]
+    Bytes,
+    Json,
+    Bool,
+    /// Of so many bytes, big-endian.
+    Integer(usize),
+    Float,
+    Double,
+    Avro(avro::Schema),
+    Protobuf(MessageDescriptor),
+    /// Key and value, each behind its length.
+    Pair(Box<[Codec; 2]>),
+}
+
+impl Codec {
+    /// A schema that cannot be understood counts as none.
+    pub fn new(schema: &api::Schema) -> Self {
+        Codec(Self::kind(schema).unwrap_or_default())
+    }
+
+    fn kind(schema: &api::Schema) -> Option<Kind> {
+        Some(match schema.r#type() {
+            Type::Json => Kind::Json,
+            Type::Bool => Kind::Bool,
+            Type::Int8 => Kind::Integer(1),
+            Type::Int16 => Kind::Integer(2),
+            Type::Int32 => Kind::Integer(4),
+            Type::Int64 | Type::Date | Type::Time | Type::Timestamp => Kind::Integer(8),
+            Type::Float => Kind::Float,
+            Type::Double => Kind::Double,
+            Type::Avro => Kind::Avro(avro::Schema::parse(&schema.schema_data).ok()?),
+            Type::Protobuf => Kind::Protobuf(protobuf_json::flat(schema)?),
+            Type::ProtobufNative => Kind::Protobuf(protobuf_json::native(schema)?),
+            Type::KeyValue => {
+                let [key, value] = key_value::halves(schema)?.each_ref().map(Codec::new);
+                let is_apart = schema
+                    .properties
+                    .iter()
+                    .any(|pair| pair.key == "kv.encoding.type" && pair.value == "SEPARATED");
+                if is_apart { value.0 } else { Kind::Pair(Box::new([key, value])) }
+            }
+            _ => Kind::Bytes,
+        })
+    }
+
+    /// Whether there is more to see in a payload than its bytes.
+    pub fn decodes(&self) -> bool {
+        !matches!(self.0, Kind::Bytes | Kind::Json)
+    }
+
+    /// What does not fit the schema is shown as if there were none. Adds the bytes that it handled to `work`.
+    pub fn show<'a>(&self, payload: &'a [u8], work: &mut usize) -> (Format, Cow<'a, str>) {
+        let mut json = Bounded(Vec::new());
+        let fits = self.decode(payload, &mut json, work);
+        *work += payload.len() + json.0.len();
+        if let Some(json) = fits.and_then(|()| String::from_utf8(json.0).ok()) {
+            return (Format::Decoded, json.into());
+        }
+        let is_binary = |byte: &u8| {
+            byte.is_ascii_control()
+                && !byte.is_ascii_whitespace()
+                && (*byte != 0x1b || payload.len() > COLOURED_BYTES_MAX)
+        };
+        match str::from_utf8(payload) {
+            Ok(text) if !payload.iter().any(is_binary) => (Format::Text, text.into()),
+            _ => (Format::Hex, hex(payload).into()),
+        }
+    }
+
+    fn decode(&self, payload: &[u8], out: &mut Bounded, work: &mut usize) -> Option<()> {
+        match &self.0 {
+            Kind::Bytes | Kind::Json => None,
+            Kind::Bool => write!(out, "{}", <[u8; 1]>::try_from(payload).ok()? != [0]).ok(),
+            Kind::Integer(bytes) => {
+                let (sign, rest) = payload.split_first().filter(|_| payload.len() == *bytes)?;
+                let number =
+                    rest.iter().fold(i64::from(*sign as i8), |number, byte| number << 8 | i64::from(*byte));
+                write!(out, "{number}").ok()
+            }
+            Kind::Float => write!(out, "{:?}", f32::from_be_bytes(payload.try_into().ok()?)).ok(),
+            Kind::Double => write!(out, "{:?}", f64::from_be_bytes(payload.try_into().ok()?)).ok(),
+            Kind::Avro(schema) => avro::to_json(schema, payload, out),
+            Kind::Protobuf(of) => protobuf_json::to_json(of, payload, out),
+            Kind::Pair(codecs) => {
+                let (key, rest) = key_value::take(payload)?;
+                let mut half = |codec: &Codec, bytes| match codec.show(bytes, work) {
+                    (Format::Decoded, json) => json.into_owned(),
+                    (_, text) => Value::from(text).to_string(),
+                };
+                let (key, value) = (half(&codecs[0], key), half(&codecs[1], key_value::take(rest)?.0));
+                write!(out, r#"{{"key":{key},"value":{value}}}"#).ok()
+            }
+        }
+    }
+
+    /// The payload for a changed text. `shown` is the format that the original was shown in.
+    pub fn parse(&self, text: &str, shown: Format) -> Result<Vec<u8>, String> {
+        let json = || serde_json::from_str::<Value>(text).map_err(|error| format!("it is no JSON: {error}"));
+        match &self.0 {
+            _ if shown == Format::Hex => {
+                from_hex(text).ok_or_else(|| "the original is shown in hex, and this is none".into())
+            }
+            Kind::Bytes => Ok(text.into()),
+            Kind::Json => json().map(|_| text.into()),
+            Kind::Bool => Ok(vec![json()?.as_bool().ok_or("true or false is expected")?.into()]),
+            Kind::Integer(bytes) => {
+                let number = json()?.as_i64().filter(|number| matches!(number >> (8 * bytes - 1), 0 | -1));
+                let number =
+                    number.ok_or_else(|| format!("a whole number of {} bits is expected", 8 * bytes))?;
+                Ok(number.to_be_bytes()[8 - bytes..].into())
+            }
+            Kind::Float => {
+                Ok(text.trim().parse::<f32>().or(Err("a number is expected"))?.to_be_bytes().into())
+            }
+            Kind::Double => {
+                Ok(text.trim().parse::<f64>().or(Err("a number is expected"))?.to_be_bytes().into())
+            }
+            Kind::Avro(schema) => avro::from_json(schema, &json()?),
+            Kind::Protobuf(of) => protobuf_json::from_json(of, &json()?),
+            Kind::Pair(_) => Err("a payload of key and value cannot be written from text".into()),
+        }
+    }
+}
+
+struct Bounded(Vec<u8>);
+
+impl Write for Bounded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(&bytes[..bytes.len().min(JSON_BYTES_MAX - self.0.len())])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIST: &str = r#"{"type":"record","name":"L","fields":[{"name":"next","type":["null","L"]}]}"#;
+
+    fn codec(of: Type, data: &'static str) -> Codec {
+        let properties = vec![api::KeyValue { key: "__PARSING_INFO__".into(), value: data.into() }];
+        Codec::new(&api::Schema {
+            r#type: of.into(),
+            schema_data: data.into(),
+            properties,
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn the_examples_of_the_specifications_become_text_and_the_same_bytes_again() {
+        let record = r#"{"type":"record","name":"t","fields":[{"name":"a","type":"long"},{"name":"b","type":"string"}]}"#;
+        let numbered = r#"[{"number":1,"name":"a","type":"INT32","label":"LABEL_OPTIONAL"}]"#;
+        for (of, schema, bytes, text) in [
+            (Type::Avro, record, "36 06 66 6f 6f", r#"{"a":27,"b":"foo"}"#),
+            (Type::Avro, r#"{"type":"array","items":"long"}"#, "04 06 36 00", "[3,27]"),
+            (Type::Avro, r#"["null","string"]"#, "02 02 61", r#""a""#),
+            (Type::Avro, r#""long""#, "7f", "-64"),
+            (Type::Avro, r#""float""#, "00 00 80 7f", r#""inf""#),
+            (Type::Avro, r#"["string","bytes"]"#, "02 02 61", r#"{"bytes":"61"}"#),
+            (Type::Protobuf, numbered, "08 96 01", r#"{"a":150}"#),
+            (Type::Int16, "", "ff 7f", "-129"),
+            (Type::None, "", "c3 a9 0a", "é\n"),
+            (Type::None, "", "00 61", "0061"),
+        ] {
+            let (codec, bytes) = (codec(of, schema), from_hex(bytes).unwrap());
+            let (format, shown) = codec.show(&bytes, &mut 0);
+            assert_eq!((&*shown, codec.parse(text, format)), (text, Ok(bytes.clone())));
+        }
+    }
+
+    #[test]
+    fn what_has_no_end_or_does_not_fit_is_shown_as_hex() {
+        for (schema, bytes) in [
+            (r#"{"type":"array","items":"null"}"#, from_hex("fe ff ff ff ff ff ff ff 7f 00").unwrap()),
+            (LIST, vec![2; 1_000_000]),
+            (LIST, vec![0, 0]),
+            (r#""string""#, from_hex("fe ff ff ff 7f").unwrap()),
+        ] {
+            assert_eq!(codec(Type::Avro, schema).show(&bytes, &mut 0).0, Format::Hex, "{schema}");
+        }
+    }
+
+    #[test]
+    fn a_change_that_does_not_fit_is_refused_with_its_place() {
+        for (of, text, reason) in [
+            (Type::Avro, r#"{"next":{"next":1}}"#, "field next: field next: an object is expected"),
+            (Type::Avro, r#"{"nxt":null}"#, "field next is missing"),
+            (Type::Int8, "128", "a whole number of 8 bits is expected"),
+        ] {
+            assert_eq!(codec(of, LIST).parse(text, Format::Decoded), Err(reason.into()));
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What each request needs, and how it is refused. A new request does not compile without its permissions.
+
+use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
+use magnetar_proto::pulsar::{Command, api};
+
+use crate::connection::commands::Request;
+use crate::discovery::lookup;
+use crate::scalable::{layouts, members, scalable_watchers};
+use crate::wire::refusal::Refusal;
+
+/// Names are cached and logged also for roles that may do nothing.
+const NAME_BYTES_MAX: usize = 4096;
+
+fn short(name: &str) -> Result<&str, Refusal> {
+    match name.len() <= NAME_BYTES_MAX {
+        true => Ok(name),
+        false => Err(Refusal::not_allowed(format!("a name has {NAME_BYTES_MAX} bytes at most"))),
+    }
+}
+
+impl Request {
+    /// All of these. SEND, FLOW and ACK need none: they name a producer or consumer that was checked.
+    pub(crate) fn permissions(&self) -> Result<Vec<Permission>, Refusal> {
+        let topic = |name: &str| Ok::<_, Refusal>(Scope::Topic(short(name)?.parse()?));
+        let namespace = |name: &str| Ok::<_, Refusal>(Scope::Namespace(short(name)?.parse()?));
+        let consume = |name: &str, subscription: &str| {
+            Ok::<_, Refusal>(Permission::Consume(
+                topic(name)?,
+                Subscriptions::Named(short(subscription)?.to_owned()),
+            ))
+        };
+        Ok(match self {
+            Self::Producer(command) => match command.initial_subscription_name() {
+                "" => vec![Permission::Produce(topic(&command.topic)?)],
+                first => vec![Permission::Produce(topic(&command.topic)?), consume(&command.topic, first)?],
+            },
+            Self::GetOrCreateSchema(command) => vec![Permission::Produce(topic(&command.topic)?)],
+            Self::Subscribe(command) => vec![consume(&command.topic, &command.subscription)?],
+            Self::ScalableTopicSubscribe(command) => vec![consume(&command.topic, &command.subscription)?],
+            Self::PartitionMetadata(command) => vec![Permission::Lookup(topic(&command.topic)?)],
+            Self::Lookup(command) => vec![Permission::Lookup(topic(&command.topic)?)],
+            Self::GetSchema(command) => vec![Permission::Lookup(topic(&command.topic)?)],
+            Self::ScalableTopicLookup(command) => vec![Permission::Lookup(topic(&command.topic)?)],
+            Self::GetTopicsOfNamespace(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
+            Self::WatchTopicList(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
+            Self::WatchScalableTopics(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
+            // About what this connection has opened.
+            Self::CloseProducer(_)
+            | Self::CloseConsumer(_)
+            | Self::Unsubscribe(_)
+            | Self::Seek(_)
+            | Self::GetLastMessageId(_)
+            | Self::ConsumerStats(_)
+            | Self::WatchTopicListClose(_)
+            | Self::ScalableTopicClose(_)
+            | Self::ScalableTopicUnsubscribe(_)
+            | Self::WatchScalableTopicsClose(_) => Vec::new(),
+        })
+    }
+
+    /// The answer that its client waits for, of a request that needs a permission.
+    pub(crate) fn refused(&self, refusal: Refusal) -> Option<Command> {
+        let (error_code, error_message) = (Some(refusal.code as i32), Some(refusal.message.clone()));
+        Some(match self {
+            Self::Producer(command) => refusal.answer(command.request_id).into(),
+            Self::Subscribe(command) => refusal.answer(command.request_id).into(),
+            Self::GetTopicsOfNamespace(command) => refusal.answer(command.request_id).into(),
+            Self::WatchTopicList(command) => refusal.answer(command.request_id).into(),
+            Self::PartitionMetadata(command) => {
+                lookup::partitions_response(command.request_id, Err(refusal)).into()
+            }
+            Self::Lookup(command) => lookup::lookup_response(command.request_id, Err(refusal), false).into(),
+            Self::ScalableTopicLookup(command) => layouts::refused(command.session_id, refusal).into(),
+            Self::ScalableTopicSubscribe(command) => members::refused(command.request_id, refusal).into(),
+            Self::WatchScalableTopics(command) => {
+                scalable_watchers::refused(command.watch_id, refusal).into()
+            }
+            Self::GetSchema(command) => api::CommandGetSchemaResponse {
+                request_id: command.request_id,
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+            .into(),
+            Self::GetOrCreateSchema(command) => api::CommandGetOrCreateSchemaResponse {
+                request_id: command.request_id,
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+            .into(),
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! What the handlers of one connection's commands share.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::{Handle, Holder, TopicError};
+use magnetar_proto::pulsar::{Command, api};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::open_requests::OpenRequests;
+use crate::auth::guard::Permit;
+use crate::discovery::topic_watchers::WATCHERS_MAX;
+use crate::messaging::sessions::Sessions;
+use crate::outbound::Outbound;
+use crate::scalable::layouts::LAYOUTS_MAX;
+use crate::scalable::members::MEMBERSHIPS_MAX;
+use crate::wire::refusal::Refusal;
+
+/// Requests of one connection that are worked on at a time. Beyond it the connection is not read: a client that
+/// re-creates thousands of producers after a restart is served in order rather than refused.
+const REQUESTS_MAX: usize = 1_000;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) service: Arc<BrokerService>,
+    pub(crate) outbound: Outbound,
+    pub(crate) caller: Arc<Caller>,
+    /// Of the request that this clone works on.
+    pub(crate) permit: Permit,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) watchers: Arc<OpenRequests>,
+    pub(crate) scalable_watchers: Arc<OpenRequests>,
+    /// Sessions for the layout of topics.
+    pub(crate) layouts: Arc<OpenRequests>,
+    /// Of groups of consumers.
+    pub(crate) memberships: Arc<OpenRequests>,
+    requests: Arc<Semaphore>,
+}
+
+/// Room for one request; taken before the request is started.
+pub(crate) type Room = OwnedSemaphorePermit;
+
+impl Context {
+    pub(crate) fn new(service: Arc<BrokerService>, outbound: Outbound) -> Self {
+        Context {
+            service,
+            outbound,
+            caller: Arc::default(),
+            permit: Permit::default(),
+            sessions: Arc::default(),
+            watchers: Arc::new(OpenRequests::new(WATCHERS_MAX)),
+            scalable_watchers: Arc::new(OpenRequests::new(WATCHERS_MAX)),
+            layouts: Arc::new(OpenRequests::new(LAYOUTS_MAX)),
+            memberships: Arc::new(OpenRequests::new(MEMBERSHIPS_MAX)),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        }
+    }
+
+    pub(crate) fn permitted(&self, permit: Permit) -> Self {
+        Context { permit, ..self.clone() }
+    }
+
+    /// Waits for room. Cancel-safe.
+    pub(crate) async fn room(requests: Arc<Semaphore>) -> Room {
+        requests.acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    pub(crate) fn requests(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.requests)
+    }
+
+    /// Works on a request beside the connection's reader.
+    pub(crate) fn spawn(&self, room: Room, work: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(async move {
+            work.await;
+            drop(room);
+        });
+    }
+
+    pub(crate) fn send(&self, command: impl Into<Command>) {
+        self.outbound.send(command.into());
+    }
+
+    pub(crate) fn succeed(&self, request_id: u64) {
+        self.send(api::CommandSuccess { request_id, schema: None });
+    }
+
+    pub(crate) fn refuse(&self, request_id: u64, refusal: Refusal) {
+        self.send(refusal.answer(request_id));
+    }
+
+    /// SUCCESS or ERROR.
+    pub(crate) fn answer(&self, request_id: u64, result: Result<(), Refusal>) {
+        match result {
+            Ok(()) => self.succeed(request_id),
+            Err(refusal) => self.refuse(request_id, refusal),
+        }
+    }
+
+    /// Whether a connection that turned out to be gone stood in the way: it holds nothing any more, and the request may be
+    /// repeated.
+    pub(crate) async fn holder_is_gone(&self, topic: &Handle, error: &TopicError) -> bool {
+        let (TopicError::ProducerBusy { holder: Some(Holder(holder)), .. }
+        | TopicError::ConsumerBusy { holder: Some(Holder(holder)), .. }) = error
+        else {
+            return false;
+        };
+        if *holder == self.outbound.id() {
+            return false;
+        }
+        // One that is not listed any more has left its topics.
+        let Some(connection) = self.service.connections.find(*holder) else { return true };
+        let gone = connection.is_gone(&self.service.clock, self.service.config.liveness_check).await;
+        if gone {
+            topic.connection_closed(*holder);
+        }
+        gone
+    }
+}
+
+/// Key-value pairs of the wire; of a repeated key the last counts.
+pub(crate) fn properties(pairs: Vec<api::KeyValue>) -> std::collections::BTreeMap<String, String> {
+    pairs.into_iter().map(|pair| (pair.key, pair.value)).collect()
+}

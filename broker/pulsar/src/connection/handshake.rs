@@ -1,0 +1,64 @@
+//! CONNECT: what the client may expect of this broker, and what the broker learns about the client.
+
+use magnetar_broker_core::access::Login;
+use magnetar_common::identity::Credentials;
+use magnetar_common::net::Link;
+use magnetar_proto::pulsar::api;
+
+use crate::outbound::ClientInfo;
+
+/// Newest protocol version spoken here.
+const PROTOCOL_VERSION: i32 = 21;
+
+/// Tools print it and do not parse it.
+const SERVER_VERSION: &str = concat!("Magnetar ", env!("CARGO_PKG_VERSION"));
+
+/// What a name of a client library may reasonably take in logs and statistics.
+const CLIENT_VERSION_CHARS_MAX: usize = 256;
+
+/// What CONNECT says about the client.
+pub(crate) fn client_info(connect: &api::CommandConnect, link: &Link, now_ms: u64) -> ClientInfo {
+    ClientInfo {
+        version: connect.client_version.chars().take(CLIENT_VERSION_CHARS_MAX).collect(),
+        protocol: connect.protocol_version().clamp(0, PROTOCOL_VERSION),
+        address: link.peer.clone(),
+        is_encrypted: link.is_encrypted,
+        feature_flags: connect.feature_flags.unwrap_or_default(),
+        connected_since_ms: now_ms,
+    }
+}
+
+/// Who the client says it is.
+pub(crate) fn login(connect: &api::CommandConnect) -> Login {
+    let credentials = Credentials::of_method(connect.auth_method_name(), connect.auth_data());
+    Login { credentials, original: connect.original_principal.clone() }
+}
+
+/// The answer. Only features that work here are offered: an offered one is used.
+pub(crate) fn connected(client: &ClientInfo, max_message_bytes: usize) -> api::CommandConnected {
+    let feature_flags = api::FeatureFlags {
+        supports_topic_watchers: Some(true),
+        supports_get_partitioned_metadata_without_auto_creation: Some(true),
+        // Pulsar 5's client refuses a broker without it also where it wants a regular topic.
+        supports_scalable_topics: Some(true),
+        ..api::FeatureFlags::default()
+    };
+    api::CommandConnected {
+        server_version: SERVER_VERSION.to_owned(),
+        protocol_version: Some(client.protocol),
+        max_message_size: Some(i32::try_from(max_message_bytes).unwrap_or(i32::MAX)),
+        feature_flags: Some(feature_flags),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_older_peer_decides_the_protocol_version() {
+        let connect = |version| api::CommandConnect { protocol_version: Some(version), ..Default::default() };
+        let spoken = |version| client_info(&connect(version), &Link::plain("peer"), 0).protocol;
+        assert_eq!((spoken(12), spoken(21), spoken(99), spoken(-1)), (12, 21, 21, 0));
+    }
+}

@@ -1,0 +1,399 @@
+//! One client's connection, from its first byte to its last.
+//!
+//! The reader task decodes frames and acts on them in order. It stops reading while the broker has no room for what
+//! it would read (publish budget, a topic's mailbox, requests under way); the peer is pinged meanwhile, so that it
+//! does not take our silence for death, and its own silence does not count.
+
+pub(crate) mod commands;
+pub(crate) mod context;
+pub(crate) mod handshake;
+pub(crate) mod keepalive;
+pub(crate) mod liveness;
+pub(crate) mod open_requests;
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use magnetar_broker_core::service;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::PUBLISH_COST_BYTES;
+use magnetar_common::budget::Ticket;
+use magnetar_common::clock::SharedClock;
+use magnetar_common::identity::Rejected;
+use magnetar_common::net::{Link, ReadHalf, Stream};
+use magnetar_proto::pulsar::api;
+use magnetar_proto::pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
+use tokio::io::AsyncReadExt;
+
+use super::outbound::{Outbound, State};
+use crate::auth::guard::Guard;
+use crate::auth::renewal::Renewal;
+use crate::connection::commands::{Route, route};
+use crate::connection::context::Context;
+use crate::connection::keepalive::{KeepAlive, Tick};
+use crate::messaging::producer::Send;
+use crate::outbound::slow_clients::SlowClients;
+use crate::outbound::writer::write_frames;
+
+/// While reading is paused the peer is pinged this often: well below the 30 s after which clients give up.
+const PAUSE_PING: Duration = Duration::from_secs(10);
+
+/// How long the last frames (an ERROR, CLOSE_*) may take to leave.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+
+/// A larger frame is received only while there is memory for it; smaller ones cost no more than the room to read into.
+const LARGE_FRAME_BYTES: usize = 256 * 1024;
+
+/// The largest CONNECT of a stranger: the longest token fits, and the frame fits the first read buffer.
+const CONNECT_BYTES_MAX: usize = 24 * 1024;
+/// The request id of an ERROR that answers CONNECT: -1.
+const NO_REQUEST: u64 = u64::MAX;
+
+/// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
+enum End {
+    /// The peer closed it, or it broke: nothing worth a warning.
+    #[error("{0}")]
+    Gone(String),
+    /// The broker closed it, and has said why.
+    #[error("closed by the broker")]
+    Closed,
+    /// The peer is taken for dead.
+    #[error("{0}")]
+    Silent(&'static str),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error("{0}")]
+    Violation(String),
+    #[error(transparent)]
+    Rejected(Rejected),
+}
+
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> Self {
+        End::Gone(error.to_string())
+    }
+}
+
+impl service::Connection for Outbound {
+    fn close(&self) {
+        (**self).close();
+    }
+
+    fn abort(&self) {
+        (**self).abort();
+    }
+
+    fn is_gone<'a>(&'a self, clock: &'a SharedClock, patience: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(liveness::is_gone(self, clock, patience))
+    }
+}
+
+/// Serves a connection until it ends; its producers and consumers are gone from their topics when this returns. `slow_clients` and
+/// With authentication it must be admitted by `deadline`, on the broker's clock.
+pub(crate) async fn serve(
+    slow_clients: SlowClients,
+    service: Arc<BrokerService>,
+    stream: Stream,
+    link: Link,
+    deadline: Duration,
+) {
+    let connection = service.connections.next_id();
+    let outbound = Outbound::among(slow_clients.clone(), connection, stream.peer.clone());
+    let context = Context::new(Arc::clone(&service), outbound.clone());
+    let registered = service.connections.register(connection, outbound.clone());
+    let writer = {
+        let sessions = Arc::clone(&context.sessions);
+        let resume = move || sessions.consumed_topics().iter().for_each(|topic| topic.writable(connection));
+        tokio::spawn(write_frames(outbound.clone(), stream.writer, resume))
+    };
+    let decoder = Decoder::new(service.config.max_message_bytes + FRAME_PADDING);
+    let mut reader = Reader {
+        context,
+        slow_clients,
+        reader: stream.reader,
+        decoder,
+        large_frame: None,
+        keepalive: KeepAlive::default(),
+        connected: false,
+        link,
+        guard: None,
+    };
+    let end = reader.run(deadline).await;
+    log_end(&outbound, &end);
+    reader.context.watchers.end();
+    reader.context.scalable_watchers.end();
+    reader.context.layouts.end();
+    reader.context.memberships.end();
+    for topic in reader.context.sessions.end() {
+        topic.connection_closed(connection);
+    }
+    outbound.close();
+    if tokio::time::timeout(FLUSH_PATIENCE, outbound.reached(State::Aborted)).await.is_err() {
+        outbound.abort();
+    }
+    // A failed write shows up as the reader's end too, and the task cannot panic on bytes.
+    let _ = writer.await;
+    drop(registered);
+}
+
+fn log_end(outbound: &Outbound, end: &End) {
+    let (peer, client) = (&outbound.client().address, &outbound.client().version);
+    match end {
+        End::Gone(reason) => tracing::debug!(peer, client, reason, "connection ended"),
+        End::Closed => tracing::debug!(peer, client, "connection closed by the broker"),
+        End::Silent(reason) => tracing::info!(peer, client, reason, "closing a silent connection"),
+        End::Rejected(reason) => tracing::info!(peer, %reason, "refused a connection"),
+        End::Frame(_) | End::Violation(_) => {
+            tracing::warn!(peer, client, reason = %end, "closing a connection that broke the protocol");
+        }
+    }
+}
+
+struct Reader {
+    context: Context,
+    slow_clients: SlowClients,
+    reader: ReadHalf,
+    decoder: Decoder,
+    /// For the one that is being received.
+    large_frame: Option<Ticket>,
+    keepalive: KeepAlive,
+    connected: bool,
+    link: Link,
+    /// Set by CONNECT where authentication is on.
+    guard: Option<Guard>,
+}
+
+impl Reader {
+    async fn run(&mut self, deadline: Duration) -> End {
+        match self.read_loop(deadline).await {
+            Ok(never) => match never {},
+            Err(end) => end,
+        }
+    }
+
+    async fn read_loop(&mut self, deadline: Duration) -> Result<std::convert::Infallible, End> {
+        let outbound = self.context.outbound.clone();
+        let clock = Arc::clone(&self.context.service.clock);
+        let interval = self.context.service.config.keep_alive;
+        let closed = outbound.reached(State::Closing);
+        tokio::pin!(closed);
+        let mut tick = clock.sleep(interval);
+        let mut buffer = BytesMut::new();
+        if self.context.service.access.is_on() {
+            tokio::select! {
+                biased;
+                () = &mut closed => return Err(End::Closed),
+                admitted = Box::pin(self.admit(&mut buffer)) => admitted?,
+                () = clock.sleep(deadline.saturating_sub(clock.now())) => {
+                    return Err(End::Silent("not authenticated in time"));
+                }
+            }
+        }
+        loop {
+            while let Some(frame) = self.decoder.decode(&mut buffer)? {
+                self.large_frame = None;
+                self.on_frame(frame).await?;
+                // A producer that floods leaves the thread to other connections now and then.
+                tokio::task::consume_budget().await;
+            }
+            self.admit_large_frame(&buffer).await?;
+            tokio::select! {
+                biased;
+                () = &mut closed => return Err(End::Closed),
+                read = self.reader.read_buf(&mut buffer) => {
+                    if read? == 0 {
+                        return Err(at_end_of_stream(&buffer));
+                    }
+                    self.keepalive.on_life();
+                    outbound.note_received();
+                }
+                () = &mut tick => {
+                    tick = clock.sleep(interval);
+                    match self.keepalive.on_tick() {
+                        Tick::Ping => outbound.send(api::CommandPing {}.into()),
+                        Tick::Close(reason) => return Err(End::Silent(reason)),
+                    }
+                }
+            }
+        }
+    }
+
+    /// A stranger's first frame must be a small CONNECT with good credentials.
+    async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), End> {
+        let frame = self.small_frame(buffer).await?;
+        let outcome = self.on_frame(frame).await;
+        if let Err(End::Rejected(rejected)) = &outcome
+            && self.refuses_first_request(rejected)
+            && let Ok(frame) = self.small_frame(buffer).await
+            && let Route::Request(request) = route(frame.command)
+            && let Some(answer) = request.refused(rejected.clone().into())
+        {
+            self.context.send(answer);
+            // Go's client would see the end of the connection before the answer.
+            self.context.service.clock.sleep(FLUSH_PATIENCE).await;
+        }
+        outcome
+    }
+
+    /// Some clients are told CONNECTED all the same, so that the reason reaches their application. Nothing is served to them.
+    fn refuses_first_request(&self, rejected: &Rejected) -> bool {
+        self.context.service.access.is_on()
+            && self.context.outbound.client().ignores_refused_connect()
+            && !matches!(rejected, Rejected::Unavailable(_))
+    }
+
+    async fn small_frame(&mut self, buffer: &mut BytesMut) -> Result<Frame, End> {
+        loop {
+            if let Some(frame) = Decoder::new(CONNECT_BYTES_MAX).decode(buffer)? {
+                return Ok(frame);
+            }
+            if self.reader.read_buf(buffer).await? == 0 {
+                return Err(at_end_of_stream(buffer));
+            }
+        }
+    }
+
+    /// What has come of a frame takes memory until its end comes, which may be a minute later.
+    async fn admit_large_frame(&mut self, received: &[u8]) -> Result<(), End> {
+        let bytes = received.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize);
+        if bytes > LARGE_FRAME_BYTES && self.large_frame.is_none() {
+            let budget = self.slow_clients.received.clone();
+            self.large_frame = Some(match budget.try_acquire(bytes) {
+                Some(ticket) => ticket,
+                None => self.pause(budget.acquire(bytes)).await?,
+            });
+        }
+        Ok(())
+    }
+
+    async fn on_frame(&mut self, frame: Frame) -> Result<(), End> {
+        let Frame { command, payload } = frame;
+        let route = route(command);
+        if !self.connected && !matches!(route, Route::Handshake(_)) {
+            return Err(End::Violation("a command before CONNECT".to_owned()));
+        }
+        match route {
+            Route::Handshake(connect) => Box::pin(self.on_connect(&connect)).await,
+            Route::Renewal(answer) => {
+                let unasked = || End::Violation("AUTH_RESPONSE without a challenge".to_owned());
+                self.guard.as_ref().ok_or_else(unasked)?.on_renewal(answer.response.unwrap_or_default());
+                Ok(())
+            }
+            Route::Ping => {
+                self.context.send(api::CommandPong {});
+                Ok(())
+            }
+            Route::Pong => {
+                self.context.outbound.note_pong();
+                Ok(())
+            }
+            Route::Publish(send) => self.on_send(send, payload).await,
+            Route::Consumer(command) => match self.context.on_consumer_command(command) {
+                Some(topic) => self.pause(topic.ready_for_consumers()).await,
+                None => Ok(()),
+            },
+            Route::Request(request) => {
+                let room = self.pause(Context::room(self.context.requests())).await?;
+                match &self.guard {
+                    Some(guard) => guard.on_request(room, request),
+                    None => self.context.on_request(room, request),
+                }
+                Ok(())
+            }
+            Route::Refused { request_id, refusal } => {
+                self.context.refuse(request_id, refusal);
+                Ok(())
+            }
+            Route::Violation => Err(End::Violation("a command that only a broker sends".to_owned())),
+        }
+    }
+
+    async fn on_connect(&mut self, connect: &api::CommandConnect) -> Result<(), End> {
+        if self.connected {
+            return Err(End::Violation("a second CONNECT".to_owned()));
+        }
+        let service = &self.context.service;
+        let outbound = &self.context.outbound;
+        let client = handshake::client_info(connect, &self.link, service.clock.unix_ms());
+        tracing::debug!(
+            peer = client.address,
+            client = client.version,
+            protocol = client.protocol,
+            "connected"
+        );
+        let answer = handshake::connected(&client, service.config.max_message_bytes);
+        outbound.set_client(client);
+        let login = handshake::login(connect);
+        let (caller, expires_ms) = service.access.admit(&login, &self.link).await.map_err(|rejected| {
+            match self.refuses_first_request(&rejected) {
+                true => self.context.send(answer.clone()),
+                false => self.context.refuse(NO_REQUEST, rejected.clone().into()),
+            }
+            End::Rejected(rejected)
+        })?;
+        self.context.caller = Arc::new(caller);
+
+        self.context.send(answer);
+        if service.access.is_on() {
+            let renewal = Renewal { login, link: self.link.clone(), expires_ms };
+            self.guard = Some(Guard::start(self.context.clone(), renewal));
+        }
+        self.connected = true;
+        self.keepalive.on_connected();
+        Ok(())
+    }
+
+    async fn on_send(&mut self, send: api::CommandSend, message: Option<Bytes>) -> Result<(), End> {
+        let message = message.ok_or_else(|| End::Violation("SEND without a message".to_owned()))?;
+        let topic = match self.context.check_send(&send, &message).map_err(End::Violation)? {
+            Send::To(topic) => topic,
+            Send::Done => return Ok(()),
+        };
+        let budget = self.context.service.budget_for(&topic);
+        let bytes = message.len() + PUBLISH_COST_BYTES;
+        let ticket = match budget.try_acquire(bytes) {
+            Some(ticket) => ticket,
+            None => self.pause(budget.acquire(bytes)).await?,
+        };
+        self.context.publish(&topic, &send, message, ticket);
+        self.pause(topic.ready()).await
+    }
+
+    /// Waits without reading, for as long as it takes, unless the connection is closed from our side.
+    async fn pause<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, End> {
+        let outbound = &self.context.outbound;
+        tokio::pin!(wait);
+        tokio::select! {
+            biased;
+            done = &mut wait => return Ok(done),
+            () = std::future::ready(()) => {}
+        }
+        outbound.set_paused(true);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut wait => {
+                    // The peer may well have spoken; we did not listen.
+                    self.keepalive.on_life();
+                    outbound.set_paused(false);
+                    return Ok(done);
+                }
+                () = outbound.reached(State::Closing) => return Err(End::Closed),
+                () = self.context.service.clock.sleep(PAUSE_PING) => outbound.send(api::CommandPing {}.into()),
+            }
+        }
+    }
+}
+
+fn at_end_of_stream(unread: &BytesMut) -> End {
+    if unread.is_empty() {
+        End::Gone("the peer closed it".to_owned())
+    } else {
+        End::Gone(format!("the peer closed it inside a frame, after {} bytes", unread.len()))
+    }
+}

@@ -1,0 +1,151 @@
+//! Where a topic is, how many partitions it has, and which topics a namespace has.
+
+use bytes::Bytes;
+use magnetar_broker_core::namespace::{Asked, Located, topic_list};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_proto::pulsar::api;
+use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
+
+use crate::connection::context::{Context, Room};
+use crate::outbound::frames::encoded;
+use crate::wire::errors::for_lookup;
+use crate::wire::refusal::Refusal;
+
+impl Context {
+    pub(crate) fn on_partition_metadata(&self, room: Room, command: api::CommandPartitionedTopicMetadata) {
+        let context = self.clone();
+        self.spawn(room, async move {
+            let outcome = context.partitions(&command).await;
+            context.send(partitions_response(command.request_id, outcome));
+        });
+    }
+
+    async fn partitions(&self, command: &api::CommandPartitionedTopicMetadata) -> Result<u32, Refusal> {
+        let topic: TopicName = command.topic.parse()?;
+        let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
+        Ok(self.service.topics.partitions_for_use(&topic, command.metadata_auto_creation_enabled()).await?)
+    }
+
+    pub(crate) fn on_lookup(&self, room: Room, command: api::CommandLookupTopic) {
+        let context = self.clone();
+        self.spawn(room, async move {
+            let outcome = context.locate(&command).await;
+            // The proxy's way leads to this broker only.
+            let ownership = &context.service.ownership;
+            let through_proxy = !ownership.is_shared() && context.service.config.advertises_loopback();
+            context.send(lookup_response(command.request_id, outcome, through_proxy));
+        });
+    }
+
+    async fn locate(&self, command: &api::CommandLookupTopic) -> Result<Located, Refusal> {
+        let topic: TopicName = command.topic.parse()?;
+        let listener = command.advertised_listener_name.as_deref();
+        let asked = Asked { authoritative: command.authoritative(), listener };
+        let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
+        Ok(self.service.locate(&topic, asked).await?)
+    }
+
+    pub(crate) fn on_get_topics_of_namespace(&self, room: Room, command: api::CommandGetTopicsOfNamespace) {
+        let context = self.clone();
+        self.spawn(room, async move {
+            match context.list_topics(&command).await {
+                Ok(frame) => context.outbound.send_encoded(frame),
+                Err(refusal) => context.refuse(command.request_id, refusal),
+            }
+        });
+    }
+
+    /// The answer as a frame.
+    async fn list_topics(&self, command: &api::CommandGetTopicsOfNamespace) -> Result<Bytes, Refusal> {
+        let namespace: NamespaceName = command.namespace.parse()?;
+        let mut passing = Vec::new();
+        if command.mode() != Mode::Persistent {
+            let listed = self.service.non_persistent_topics(&namespace).await;
+            passing = listed.map_err(|error| Refusal::not_ready(error.to_string()))?;
+        }
+        if command.mode() == Mode::NonPersistent {
+            return Ok(topics_frame(command, passing.iter()).into());
+        }
+        let command = command.clone();
+        let encode = move |stored: &[TopicName]| topics_frame(&command, stored.iter().chain(&passing));
+        Ok(self.service.list_topics(&namespace, encode).await?)
+    }
+}
+
+fn topics_frame<'a>(
+    command: &api::CommandGetTopicsOfNamespace,
+    topics: impl Iterator<Item = &'a TopicName>,
+) -> Vec<u8> {
+    let mut topics: Vec<_> = topics.filter(|topic| !topic_list::is_system(topic)).collect();
+    let pattern = command.topics_pattern.as_deref().and_then(topic_list::compile);
+    if let Some(pattern) = &pattern {
+        topics.retain(|topic| topic_list::matches(pattern, topic));
+    }
+    let hash = topic_list::hash(topics.iter().copied());
+    let changed = command.topics_hash.as_deref() != Some(hash.as_str());
+    let response = api::CommandGetTopicsOfNamespaceResponse {
+        request_id: command.request_id,
+        topics: topics.iter().filter(|_| changed).map(|topic| topic.as_str().to_owned()).collect(),
+        filtered: Some(pattern.is_some()),
+        topics_hash: Some(hash),
+        changed: Some(changed),
+    };
+    encoded(response)
+}
+
+fn too_many() -> Refusal {
+    let text =
+        "the broker answers as many lookups as its setting maxConcurrentLookupRequest allows; try again";
+    Refusal::new(api::ServerError::TooManyRequests, text)
+}
+
+pub(crate) fn partitions_response(
+    request_id: u64,
+    outcome: Result<u32, Refusal>,
+) -> api::CommandPartitionedTopicMetadataResponse {
+    use api::command_partitioned_topic_metadata_response::LookupType;
+    let mut response = api::CommandPartitionedTopicMetadataResponse { request_id, ..Default::default() };
+    match outcome {
+        Ok(partitions) => {
+            response.partitions = Some(partitions);
+            response.response = Some(LookupType::Success as i32);
+        }
+        Err(refusal) => {
+            response.response = Some(LookupType::Failed as i32);
+            response.error = Some(for_lookup(refusal.code) as i32);
+            response.message = Some(refusal.message);
+        }
+    }
+    response
+}
+
+/// 'Connect' to who serves the topic, 'redirect' to who knows more.
+pub(crate) fn lookup_response(
+    request_id: u64,
+    outcome: Result<Located, Refusal>,
+    through_proxy: bool,
+) -> api::CommandLookupTopicResponse {
+    use api::command_lookup_topic_response::LookupType;
+    let mut response = api::CommandLookupTopicResponse { request_id, ..Default::default() };
+    match outcome {
+        Ok(Located::Ask { broker, authoritative }) => {
+            response.broker_service_url = Some(broker.broker_url);
+            response.broker_service_url_tls = broker.broker_url_tls;
+            response.response = Some(LookupType::Redirect as i32);
+            response.authoritative = Some(authoritative);
+        }
+        Ok(Located::Serves(owner)) => {
+            response.broker_service_url = Some(owner.broker_url);
+            response.broker_service_url_tls = owner.broker_url_tls;
+            response.response = Some(LookupType::Connect as i32);
+            response.authoritative = Some(true);
+            response.proxy_through_service_url = Some(through_proxy);
+        }
+        Err(refusal) => {
+            response.response = Some(LookupType::Failed as i32);
+            response.error = Some(for_lookup(refusal.code) as i32);
+            response.message = Some(refusal.message);
+        }
+    }
+    response
+}

@@ -1,0 +1,219 @@
+//! PRODUCER, SEND and CLOSE_PRODUCER.
+
+use bytes::Bytes;
+use magnetar_broker_core::namespace::{Purpose, version_bytes, version_of};
+use magnetar_broker_message::Format;
+use magnetar_broker_message::schemas::{Rule, is_of_bytes};
+use magnetar_broker_topic::{AccessMode, AddProducer, Handle, ProducerKey, ProducerReady, Publish, Welcome};
+use magnetar_common::budget::Ticket;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto::pulsar::entry;
+
+use super::sessions::{Found, Kind, Pending};
+use crate::connection::context::{Context, Room, properties};
+use crate::wire::refusal::Refusal;
+
+/// The client broke the protocol: the connection must end. The reason is for the log.
+pub(crate) type Violation = String;
+
+/// What to do with a SEND.
+pub(crate) enum Send {
+    /// Publish it once there is room for its bytes.
+    To(Handle),
+    /// It was answered.
+    Done,
+}
+
+impl Context {
+    pub(crate) fn producer_key(&self, producer_id: u64) -> ProducerKey {
+        ProducerKey { connection: self.outbound.id(), producer_id }
+    }
+
+    /// `entered` is set as soon as the topic may know the producer.
+    pub(crate) async fn enter_producer(
+        &self,
+        entered: &mut Option<Handle>,
+        id: &Pending,
+        command: api::CommandProducer,
+    ) -> Result<(), Refusal> {
+        if command.txn_enabled() {
+            return Err(transactions_are_off());
+        }
+        let name: TopicName = command.topic.parse()?;
+        let topic = match self.service.topics.get_or_load_for(&name, true, Purpose::Publish).await {
+            Ok(topic) => topic,
+            Err(error) => return Err(self.unpublishable(&name, error).await),
+        };
+        if let Some(first) = command.initial_subscription_name.as_ref().filter(|name| !name.is_empty())
+            && !self.service.may_create_subscription(&name).await?
+            && !topic.subscriptions().await?.contains(first)
+        {
+            let text = format!(
+                "subscription {first} does not exist, and the namespace does not let clients create it"
+            );
+            return Err(Refusal::new(ServerError::NotAllowedError, text));
+        }
+        let schema_version = self.register_schema(&name, command.schema.as_ref()).await?;
+        *entered = Some(topic.clone());
+        let mut probed = false;
+        loop {
+            let welcome = self.welcome_producer(command.request_id, id.clone(), topic.clone());
+            let request = AddProducer { welcome, ..self.add_producer(&command, schema_version.clone()) };
+            match topic.add_producer(request).await {
+                Ok(_) => return Ok(()),
+                Err(error) if !probed && self.holder_is_gone(&topic, &error).await => probed = true,
+                Err(error) => {
+                    *entered = None;
+                    return Err(error.into());
+                }
+            }
+        }
+    }
+
+    /// PRODUCER_SUCCESS, unless the client wants the producer no more.
+    fn welcome_producer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<ProducerReady> {
+        let context = self.clone();
+        Welcome::new(move |ready: &ProducerReady| {
+            if context.sessions.created(&id, topic, context.permit.clone()) {
+                context.send(success(request_id, ready.clone()));
+            }
+        })
+    }
+
+    async fn register_schema(
+        &self,
+        topic: &TopicName,
+        schema: Option<&api::Schema>,
+    ) -> Result<Bytes, Refusal> {
+        if let Some(schema) = schema.filter(|schema| !is_of_bytes(schema)) {
+            return Ok(version_bytes(self.add_schema(topic, schema).await?));
+        }
+        let rule = self.schema_rule(topic).await?;
+        if self.service.enforces_schema(topic).await? {
+            return Err(Refusal::new(
+                ServerError::IncompatibleSchema,
+                "the topic has a schema and its namespace wants producers to have one",
+            ));
+        }
+        // Clients name the version in their messages, and look it up for them.
+        match schema.filter(|_| rule.auto_update) {
+            Some(of_bytes) => Ok(version_bytes(self.add_schema(topic, of_bytes).await?)),
+            None => Ok(Bytes::new()),
+        }
+    }
+
+    /// The schema's version; a new one if the namespace lets clients add it.
+    pub(crate) async fn add_schema(&self, topic: &TopicName, schema: &api::Schema) -> Result<u64, Refusal> {
+        let (rule, schemas) = (self.schema_rule(topic).await?, &self.service.schemas);
+        if rule.auto_update {
+            return Ok(schemas.add(topic, schema, rule.strategy).await?);
+        }
+        version_of(&schemas.all(topic).await?, schema).ok_or_else(|| {
+            let text = "this schema is not known, and the namespace does not let clients add schemas";
+            Refusal::new(ServerError::IncompatibleSchema, text)
+        })
+    }
+
+    pub(crate) async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, Refusal> {
+        Ok(self.service.policies.schema_rule(topic).await?)
+    }
+
+    fn add_producer(&self, command: &api::CommandProducer, schema_version: Bytes) -> AddProducer {
+        AddProducer {
+            key: self.producer_key(command.producer_id),
+            request_id: command.request_id,
+            name: command.producer_name.clone().filter(|name| !name.is_empty()),
+            epoch: command.epoch(),
+            access_mode: AccessMode::from(command.producer_access_mode()),
+            topic_epoch: command.topic_epoch,
+            user_provided_name: command.user_provided_producer_name(),
+            encrypted: command.encrypted(),
+            metadata: properties(command.metadata.clone()),
+            schema_version,
+            initial_subscription: command.initial_subscription_name.clone().filter(|name| !name.is_empty()),
+            client: self.outbound.client_of_topics(),
+            welcome: Welcome::default(),
+        }
+    }
+
+    /// Checks a SEND. Answers it with SEND_ERROR itself where only this message is wrong.
+    pub(crate) fn check_send(&self, send: &api::CommandSend, message: &Bytes) -> Result<Send, Violation> {
+        let topic = match self.sessions.find(Kind::Producer, send.producer_id) {
+            Found::Ready(topic) => topic,
+            Found::Creating => {
+                return Err(format!("SEND before producer {} was answered", send.producer_id));
+            }
+            // In Java's client a send can race the close, which then fails it. Without the connection others would send twice.
+            Found::Closed => return Ok(Send::Done),
+            Found::Unknown => return Err(format!("SEND for unknown producer {}", send.producer_id)),
+        };
+        let refusal = if let Err(mismatch) = entry::verify_checksum(message) {
+            tracing::warn!(
+                peer = self.outbound.client().address,
+                client = self.outbound.client().version,
+                topic = topic.name(),
+                producer_id = send.producer_id,
+                sequence_id = send.sequence_id,
+                "message refused: {mismatch}"
+            );
+            Refusal::new(ServerError::ChecksumError, mismatch.to_string())
+        } else if send.txnid_most_bits.is_some() && send.txnid_least_bits.is_some() {
+            transactions_are_off()
+        } else {
+            return Ok(Send::To(topic));
+        };
+        self.send(api::CommandSendError {
+            producer_id: send.producer_id,
+            sequence_id: send.sequence_id.max(send.highest_sequence_id()),
+            error: refusal.code as i32,
+            message: refusal.message,
+        });
+        topic.note_refused_send(self.producer_key(send.producer_id));
+        Ok(Send::Done)
+    }
+
+    /// Publishes a checked SEND.
+    pub(crate) fn publish(&self, topic: &Handle, send: &api::CommandSend, message: Bytes, ticket: Ticket) {
+        topic.publish(Publish {
+            key: self.producer_key(send.producer_id),
+            sequence_id: send.sequence_id,
+            // A smaller one is no highest: some clients always fill the field.
+            highest_sequence_id: send.highest_sequence_id.filter(|highest| *highest >= send.sequence_id),
+            is_chunk: send.is_chunk(),
+            format: Format::Pulsar,
+            headers_and_payload: message,
+            ticket,
+        });
+    }
+
+    pub(crate) fn on_close_producer(&self, room: Room, command: api::CommandCloseProducer) {
+        let Some((mut turn, topic)) = self.sessions.begin_close(Kind::Producer, command.producer_id) else {
+            return self.succeed(command.request_id);
+        };
+        let context = self.clone();
+        self.spawn(room, async move {
+            turn.come().await;
+            if let Some(topic) = topic {
+                // Fails only if the topic is gone, and the producer with it.
+                let _ = topic.close_producer(context.producer_key(command.producer_id)).await;
+            }
+            context.succeed(command.request_id);
+        });
+    }
+}
+
+pub(crate) fn transactions_are_off() -> Refusal {
+    Refusal::not_allowed("transactions are not enabled on this broker; use a client without transactions")
+}
+
+pub(crate) fn success(request_id: u64, ready: ProducerReady) -> api::CommandProducerSuccess {
+    api::CommandProducerSuccess {
+        request_id,
+        producer_name: ready.name,
+        last_sequence_id: Some(ready.last_sequence_id),
+        schema_version: Some(ready.schema_version),
+        topic_epoch: ready.topic_epoch,
+        producer_ready: Some(ready.ready),
+    }
+}

@@ -1,0 +1,278 @@
+//! How topics speak to one connection: their values as Pulsar's commands.
+
+use std::any::TypeId;
+use std::ops::Range;
+use std::sync::Arc;
+
+use magnetar_broker_message::Entry;
+use magnetar_broker_topic::{
+    AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, ProducerReady, Receipt,
+    TakesRuns, TopicError,
+};
+use magnetar_proto::pulsar::api::{self, ServerError};
+
+use super::frames::{Frames, Part};
+use super::{Connection, Queued};
+use crate::messaging::producer::success;
+use crate::wire::values::message_id;
+
+/// Commands that the broker sends of its own accord carry it in place of a request id.
+const NO_REQUEST: u64 = u64::MAX;
+
+/// Older clients do not know ACTIVE_CONSUMER_CHANGE.
+const KNOWS_ACTIVE_CONSUMER: i32 = 12;
+
+impl Client for Connection {
+    fn connection(&self) -> ConnectionId {
+        self.id()
+    }
+
+    fn address(&self) -> &str {
+        &self.client().address
+    }
+
+    fn version(&self) -> &str {
+        &self.client().version
+    }
+
+    fn receipt(&self, receipt: Receipt) {
+        self.send(
+            api::CommandSendReceipt {
+                producer_id: receipt.producer_id,
+                sequence_id: receipt.sequence_id,
+                message_id: Some(
+                    receipt.position.map_or_else(nowhere, |position| message_id(position, None)),
+                ),
+                highest_sequence_id: receipt.highest_sequence_id,
+            }
+            .into(),
+        );
+    }
+
+    fn refuse(&self, producer_id: u64, sequence_id: u64, error: &TopicError) {
+        self.send(
+            api::CommandSendError {
+                producer_id,
+                sequence_id,
+                error: error.server_error().into(),
+                message: error.to_string(),
+            }
+            .into(),
+        );
+    }
+
+    fn admit(&self, request_id: u64, outcome: Result<ProducerReady, TopicError>) {
+        self.send(match outcome {
+            Ok(ready) => success(request_id, ready).into(),
+            Err(error) => {
+                let (code, message) = (error.server_error().into(), error.to_string());
+                api::CommandError { request_id, error: code, message }.into()
+            }
+        });
+    }
+
+    fn acknowledged(&self, consumer_id: u64, request_id: u64, outcome: Result<(), AckError>) {
+        let error = outcome.err();
+        let code = |error: &AckError| match error {
+            AckError::Gone => ServerError::ConsumerNotFound,
+            AckError::NotDurable(_) => ServerError::PersistenceError,
+            AckError::NotAllowed(_) => ServerError::NotAllowedError,
+        };
+        self.send(
+            api::CommandAckResponse {
+                consumer_id,
+                request_id: Some(request_id),
+                error: error.as_ref().map(|error| code(error).into()),
+                message: error.map(|error| error.to_string()),
+                ..Default::default()
+            }
+            .into(),
+        );
+    }
+
+    fn takes_more(&self) -> bool {
+        self.is_writable()
+    }
+
+    fn deliver(&self, delivery: Delivery) {
+        let command = api::CommandMessage {
+            consumer_id: delivery.consumer_id,
+            message_id: message_id(delivery.position, delivery.partition),
+            redelivery_count: Some(delivery.redelivery_count),
+            ack_set: delivery.ack_set.into_iter().map(u64::cast_signed).collect(),
+            consumer_epoch: delivery.epoch,
+        };
+        self.send_with_payload(command.into(), delivery.bytes);
+    }
+
+    fn runs(&self) -> Option<&dyn TakesRuns> {
+        Some(self)
+    }
+
+    fn set_active(&self, consumer_id: u64, is_active: bool) {
+        if self.client().protocol >= KNOWS_ACTIVE_CONSUMER {
+            self.send(api::CommandActiveConsumerChange { consumer_id, is_active: Some(is_active) }.into());
+        }
+    }
+
+    fn reached_end(&self, consumer_id: u64) {
+        if self.client().knows_reached_end_of_topic() {
+            self.send(api::CommandReachedEndOfTopic { consumer_id }.into());
+        }
+    }
+
+    /// Libraries that know PIP-307 go straight to the next broker. One that does not listen to CLOSE_PRODUCER loses its
+    /// connection.
+    fn detach(&self, attached: Attached, next: Option<&str>) {
+        // The address is one without TLS: other clients look the topic up.
+        let assigned_broker_service_url = next.filter(|_| !self.client().is_encrypted).map(str::to_owned);
+        self.send(match attached {
+            Attached::Producer(_) if self.client().ignores_close_producer() => return self.close(),
+            Attached::Producer(producer_id) => api::CommandCloseProducer {
+                producer_id,
+                request_id: NO_REQUEST,
+                assigned_broker_service_url,
+                ..Default::default()
+            }
+            .into(),
+            Attached::Consumer(consumer_id) => api::CommandCloseConsumer {
+                consumer_id,
+                request_id: NO_REQUEST,
+                assigned_broker_service_url,
+                ..Default::default()
+            }
+            .into(),
+        });
+    }
+}
+
+/// MESSAGE frames, written as they are to each connection whose consumer has the same number.
+impl TakesRuns for Connection {
+    fn form(&self) -> TypeId {
+        TypeId::of::<Frames>()
+    }
+
+    fn encode(&self, entries: &[&Entry], to: &Addressee) -> Encoded {
+        let mut frames = Frames::with_room(entries.iter().map(|entry| entry.bytes.len()));
+        for entry in entries {
+            let command = api::CommandMessage {
+                consumer_id: to.consumer_id,
+                message_id: message_id(entry.position, to.partition),
+                redelivery_count: Some(0),
+                ack_set: Vec::new(),
+                consumer_epoch: to.epoch,
+            };
+            frames.push(command.into(), &entry.bytes);
+        }
+        Encoded { bytes: frames.len(), form: Arc::new(frames) }
+    }
+
+    fn deliver_run(&self, encoded: &Encoded, entries: Range<usize>) {
+        let frames = Arc::clone(&encoded.form).downcast::<Frames>().expect("topics keep the forms apart");
+        self.push(Queued::Part(Part::new(&frames, entries)));
+    }
+}
+
+/// The id in the receipt of a message that was there before: −1, −1.
+fn nowhere() -> api::MessageIdData {
+    api::MessageIdData { ledger_id: u64::MAX, entry_id: u64::MAX, ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use bytes::Bytes;
+    use magnetar_proto::ids::{EntryId, LedgerId, Position};
+    use magnetar_proto::pulsar::frame::Decoder;
+    use magnetar_proto::pulsar::{Command, entry, message};
+
+    use super::*;
+    use crate::outbound::{ClientInfo, Outbound};
+
+    fn of(version: &str) -> Outbound {
+        let outbound = Outbound::new(ConnectionId(1), "peer");
+        outbound.set_client(ClientInfo { version: version.into(), protocol: 20, ..ClientInfo::default() });
+        outbound
+    }
+
+    async fn sent(outbound: &Outbound) -> Vec<Command> {
+        let mut queued = VecDeque::new();
+        if outbound.queued_bytes() > 0 {
+            outbound.take(&mut queued).await.expect("frames are queued");
+        }
+        let command = |queued| match queued {
+            Queued::Frame { command, .. } => command,
+            Queued::Part(_) => panic!("one frame at a time"),
+        };
+        queued.into_iter().map(command).collect()
+    }
+
+    #[tokio::test]
+    async fn a_library_that_does_not_listen_to_close_producer_loses_its_connection() {
+        let (java, rust) = (of("Pulsar-Java-v4.0.0"), of("pulsar-rs-v6.3.0"));
+        for outbound in [&java, &rust] {
+            outbound.detach(Attached::Producer(3), Some("pulsar://other:6650"));
+        }
+        let expected = api::CommandCloseProducer {
+            producer_id: 3,
+            request_id: NO_REQUEST,
+            assigned_broker_service_url: Some("pulsar://other:6650".into()),
+            ..Default::default()
+        };
+        assert_eq!(sent(&java).await, [expected.into()]);
+        assert!(!java.is_closed() && rust.is_closed());
+        assert_eq!(rust.queued_bytes(), 0);
+    }
+
+    /// The C++ core, which Python's client is made of, drops the connection on this command.
+    #[tokio::test]
+    async fn the_end_of_a_topic_is_told_to_clients_that_know_the_command() {
+        let (java, python) = (of("Pulsar-Java-v4.0.0"), of("Pulsar-CPP-v3.7.0"));
+        for outbound in [&java, &python] {
+            outbound.reached_end(5);
+        }
+        assert_eq!(sent(&java).await, [api::CommandReachedEndOfTopic { consumer_id: 5 }.into()]);
+        assert_eq!(sent(&python).await, []);
+    }
+
+    #[tokio::test]
+    async fn entries_of_a_run_arrive_as_they_do_one_by_one() {
+        let entries: Vec<Entry> = [10, 3_000, 20, 30]
+            .into_iter()
+            .zip(0..)
+            .map(|(size, n)| {
+                let bytes = entry::build(&api::MessageMetadata::default(), &vec![7; size]);
+                let summary = Arc::new(message::summarize_entry(&bytes).expect("an entry"));
+                let position = Position { ledger_id: LedgerId(1), entry_id: EntryId(n) };
+                Entry::new(position, bytes, summary)
+            })
+            .collect();
+        let (together, single) = (of("Pulsar-Java-v4.0.0"), of("Pulsar-Java-v4.0.0"));
+        let to = Addressee { form: together.form(), consumer_id: 3, epoch: Some(5), partition: Some(7) };
+        let encoded = together.encode(&entries.iter().collect::<Vec<_>>(), &to);
+        together.deliver_run(&encoded, 1..4);
+        let mut queued = VecDeque::new();
+        together.take(&mut queued).await.expect("a part");
+        let Some(Queued::Part(part)) = queued.pop_front() else { panic!("one part") };
+        let (mut bytes, mut decoder) = (part.to_bytes(), Decoder::new(10_000));
+        for Entry { position, bytes, .. } in &entries[1..] {
+            single.deliver(Delivery {
+                consumer_id: 3,
+                position: *position,
+                bytes: bytes.clone(),
+                partition: Some(7),
+                redelivery_count: 0,
+                ack_set: Vec::new(),
+                epoch: Some(5),
+            });
+        }
+        single.take(&mut queued).await.expect("frames");
+        for queued in queued {
+            let Queued::Frame { command, payload } = queued else { panic!("a frame") };
+            let frame = decoder.decode(&mut bytes).expect("a frame").expect("a whole one");
+            assert_eq!((frame.command, frame.payload), (command, Some(payload)));
+        }
+        assert_eq!(Bytes::new(), bytes);
+    }
+}

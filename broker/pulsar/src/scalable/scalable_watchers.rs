@@ -1,0 +1,95 @@
+//! Watchers of a namespace's scalable topics: WATCH_SCALABLE_TOPICS, for a consumer of all those that have some properties.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use magnetar_broker_core::namespace::LoadError;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_proto::pulsar::api;
+
+use crate::connection::context::{Context, Room};
+use crate::discovery::topic_watchers::WATCHERS_MAX;
+use crate::wire::errors::for_lookup;
+use crate::wire::refusal::Refusal;
+
+/// After a listing a watcher rests so many times as long as it took, so that many new topics are one change.
+const RESTS: u32 = 20;
+
+/// After a listing that failed. What cannot be read is not gone.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+impl Context {
+    pub(crate) fn on_watch_scalable_topics(&self, room: Room, command: api::CommandWatchScalableTopics) {
+        let id = command.watch_id;
+        let Some(stop) = self.scalable_watchers.begin(id) else {
+            let message =
+                format!("{WATCHERS_MAX} namespaces are watched on this connection; close some consumers");
+            return self.send(refused(id, Refusal::not_allowed(message)));
+        };
+        let context = self.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = stop.given() => {}
+                Err(refusal) = context.watch_scalable_topics(room, command) => {
+                    context.scalable_watchers.done(id, &stop);
+                    context.send(refused(id, refusal));
+                }
+            }
+        });
+    }
+
+    /// Ends only if its first answer cannot be given.
+    async fn watch_scalable_topics(
+        &self,
+        room: Room,
+        command: api::CommandWatchScalableTopics,
+    ) -> Result<(), Refusal> {
+        let (service, watch_id) = (&self.service, command.watch_id);
+        let namespace: NamespaceName = command.namespace.parse()?;
+        if service.store.namespace(&namespace).await?.is_none() {
+            return Err(LoadError::UnknownNamespace(namespace).into());
+        }
+        let wanted = Vec::from_iter(command.property_filters.into_iter().map(|pair| (pair.key, pair.value)));
+        let list = || async {
+            service.store.scalable_topics_with(&namespace, &wanted).await.map(BTreeSet::from_iter)
+        };
+        let changes = service.scalable.feeds.of_namespace(&namespace);
+        let mut seen = changes.count();
+        let mut known: BTreeSet<TopicName> = list().await?;
+        let snapshot = Some(api::ScalableTopicsSnapshot { topics: names(known.iter()) });
+        self.send(api::CommandWatchScalableTopicsUpdate { watch_id, snapshot, ..Default::default() });
+        drop(room);
+        loop {
+            changes.since(seen).await;
+            let (count, began) = (changes.count(), service.clock.now());
+            let Ok(listed) = list().await else {
+                service.clock.sleep(RETRY_AFTER).await;
+                continue;
+            };
+            if listed != known {
+                let (added, removed) = (names(listed.difference(&known)), names(known.difference(&listed)));
+                let diff = Some(api::ScalableTopicsDiff { added, removed });
+                self.send(api::CommandWatchScalableTopicsUpdate { watch_id, diff, ..Default::default() });
+            }
+            (seen, known) = (count, listed);
+            let took = service.clock.now().saturating_sub(began);
+            if !took.is_zero() {
+                service.clock.sleep(took * RESTS).await;
+            }
+        }
+    }
+}
+
+fn names<'a>(topics: impl Iterator<Item = &'a TopicName>) -> Vec<String> {
+    topics.map(ToString::to_string).collect()
+}
+
+pub(crate) fn refused(watch_id: u64, refusal: Refusal) -> api::CommandWatchScalableTopicsUpdate {
+    api::CommandWatchScalableTopicsUpdate {
+        watch_id,
+        error: Some(for_lookup(refusal.code) as i32),
+        message: Some(refusal.message),
+        ..Default::default()
+    }
+}

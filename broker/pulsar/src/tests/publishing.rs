@@ -1,0 +1,135 @@
+//! SEND, up to where it is handed to a topic.
+
+use bytes::{Bytes, BytesMut};
+use magnetar_broker_topic::Handle;
+use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto::pulsar::{Command, entry};
+
+use super::peer::{Bench, connect};
+use crate::connection::context::Context;
+use crate::messaging::producer::Send;
+use crate::messaging::sessions::Kind;
+use crate::outbound::slow_clients::SlowClients;
+use crate::outbound::{ConnectionId, Outbound, Queued};
+
+/// A connection's context with producer 1 on a topic that nobody reads.
+async fn with_producer() -> Context {
+    let bench = Bench::new().await;
+    let context = Context::new(bench.service, Outbound::new(ConnectionId(1), "peer"));
+    let (topic, _) = Handle::of_nobody("persistent://public/default/t");
+    let creation = context.sessions.begin_creation(Kind::Producer, 1).expect("a new id");
+    assert!(context.sessions.created(&creation.id(), topic, Default::default()));
+    context
+}
+
+fn message() -> BytesMut {
+    let metadata = api::MessageMetadata { producer_name: "p".into(), ..Default::default() };
+    BytesMut::from(entry::build(&metadata, b"payload").as_ref())
+}
+
+async fn sent(context: &Context) -> Vec<Command> {
+    context.outbound.close();
+    let mut frames = std::collections::VecDeque::new();
+    let _ = context.outbound.take(&mut frames).await;
+    let command = |queued| match queued {
+        Queued::Frame { command, .. } => command,
+        Queued::Part(_) => panic!("no messages are dispatched here"),
+    };
+    frames.into_iter().map(command).collect()
+}
+
+fn send(sequence_id: u64) -> api::CommandSend {
+    api::CommandSend {
+        producer_id: 1,
+        sequence_id,
+        highest_sequence_id: Some(sequence_id + 2),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn an_intact_message_goes_to_its_topic() {
+    let context = with_producer().await;
+    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(Send::To(_))));
+    assert_eq!(sent(&context).await, []);
+}
+
+#[tokio::test]
+async fn a_wrong_checksum_refuses_that_message_only() {
+    let context = with_producer().await;
+    let mut damaged = message();
+    *damaged.last_mut().expect("bytes") ^= 1;
+    assert!(matches!(context.check_send(&send(7), &damaged.freeze()), Ok(Send::Done)));
+    assert!(matches!(context.check_send(&send(8), &message().freeze()), Ok(Send::To(_))));
+    let answers = sent(&context).await;
+    let [Command::SendError(error)] = &answers[..] else { panic!("{answers:?}") };
+    assert_eq!((error.producer_id, error.sequence_id, error.error()), (1, 9, ServerError::ChecksumError));
+}
+
+#[tokio::test]
+async fn a_message_in_a_transaction_is_refused() {
+    let context = with_producer().await;
+    let command = api::CommandSend { txnid_most_bits: Some(0), txnid_least_bits: Some(0), ..send(7) };
+    assert!(matches!(context.check_send(&command, &message().freeze()), Ok(Send::Done)));
+    let answers = sent(&context).await;
+    let [Command::SendError(error)] = &answers[..] else { panic!("{answers:?}") };
+    assert_eq!(error.error(), ServerError::NotAllowedError);
+}
+
+#[tokio::test]
+async fn a_send_for_an_unknown_or_pending_producer_breaks_the_protocol() {
+    let context = with_producer().await;
+    let _pending = context.sessions.begin_creation(Kind::Producer, 2).expect("a new id");
+    for producer_id in [2, 3] {
+        let command = api::CommandSend { producer_id, ..send(0) };
+        assert!(context.check_send(&command, &Bytes::from_static(b"x")).is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_send_behind_the_close_of_its_producer_is_dropped_and_the_connection_stays() {
+    let context = with_producer().await;
+    drop(context.sessions.begin_close(Kind::Producer, 1));
+    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(Send::Done)));
+
+    let again = context.sessions.begin_creation(Kind::Producer, 1).expect("a free id");
+    context.sessions.not_created(&again);
+    assert!(context.check_send(&send(8), &message().freeze()).is_err(), "this one never was");
+    assert_eq!(sent(&context).await, []);
+}
+
+#[tokio::test]
+async fn large_messages_that_arrive_slowly_wait_for_each_other_and_hold_up_no_small_ones() {
+    const LARGE: usize = 1 << 20;
+    let bench = Bench::new().await;
+    let slow_clients = SlowClients::new(0, LARGE);
+    let mut frame = BytesMut::new();
+    magnetar_proto::pulsar::frame::encode_with_payload(api::CommandPing {}.into(), LARGE, &mut frame);
+    frame.resize(frame.len() + LARGE, 0);
+    let mut peers = Vec::new();
+    for _ in 0..3 {
+        let mut peer = bench.dial_among(slow_clients.clone());
+        peer.send(connect(21)).await;
+        assert!(matches!(peer.receive().await, Some(Command::Connected(_))));
+        peers.push(peer);
+    }
+    let [slow, large, small] = &mut peers[..] else { panic!("three peers") };
+
+    slow.send_bytes(&frame[..1024]).await;
+    while slow_clients.received.used() == 0 {
+        tokio::task::yield_now().await;
+    }
+    let mut sending = Box::pin(large.send_bytes(&frame));
+    for _ in 0..100 {
+        tokio::select! {
+            biased;
+            () = &mut sending => panic!("more was received than there is memory for"),
+            () = small.is_alive() => {}
+        }
+    }
+    slow.send_bytes(&frame[1024..]).await;
+    assert!(matches!(slow.receive().await, Some(Command::Pong(_))));
+    sending.await;
+    assert!(matches!(large.receive().await, Some(Command::Pong(_))));
+    assert_eq!(slow_clients.received.used(), 0);
+}

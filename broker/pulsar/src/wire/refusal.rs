@@ -1,0 +1,99 @@
+//! What a request is refused with: a wire code and a message.
+
+use magnetar_broker_core::access::Denied;
+use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_core::service::ListError;
+use magnetar_broker_core::service::partitions::ChangeError;
+use magnetar_broker_topic::TopicError;
+use magnetar_common::identity::Rejected;
+use magnetar_common::topic_name::InvalidName;
+use magnetar_proto::pulsar::api::{self, ServerError};
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Refusal {
+    pub(crate) code: ServerError,
+    pub(crate) message: String,
+}
+
+impl Refusal {
+    pub(crate) fn new(code: ServerError, message: impl Into<String>) -> Self {
+        Refusal { code, message: message.into() }
+    }
+
+    pub(crate) fn not_allowed(message: impl Into<String>) -> Self {
+        Refusal::new(ServerError::NotAllowedError, message)
+    }
+
+    pub(crate) fn not_ready(message: impl Into<String>) -> Self {
+        Refusal::new(ServerError::ServiceNotReady, message)
+    }
+
+    pub(crate) fn answer(self, request_id: u64) -> api::CommandError {
+        api::CommandError { request_id, error: self.code as i32, message: self.message }
+    }
+}
+
+impl From<TopicError> for Refusal {
+    fn from(error: TopicError) -> Self {
+        Refusal::new(error.server_error(), error.to_string())
+    }
+}
+
+impl From<LoadError> for Refusal {
+    fn from(error: LoadError) -> Self {
+        Refusal::new(error.server_error(), error.to_string())
+    }
+}
+
+impl From<StoreError> for Refusal {
+    fn from(error: StoreError) -> Self {
+        Refusal::new(error.server_error(), error.to_string())
+    }
+}
+
+impl From<InvalidName> for Refusal {
+    fn from(error: InvalidName) -> Self {
+        Refusal::new(ServerError::InvalidTopicName, error.to_string())
+    }
+}
+
+impl From<Rejected> for Refusal {
+    fn from(error: Rejected) -> Self {
+        match error {
+            Rejected::Unavailable(_) => Refusal::not_ready(error.to_string()),
+            Rejected::Missing(_) | Rejected::Invalid(_) => {
+                Refusal::new(ServerError::AuthenticationError, error.to_string())
+            }
+        }
+    }
+}
+
+impl From<Denied> for Refusal {
+    fn from(error: Denied) -> Self {
+        match error {
+            Denied::Forbidden { .. } => Refusal::new(ServerError::AuthorizationError, error.to_string()),
+            Denied::Unknown(error) => error.into(),
+        }
+    }
+}
+
+impl From<ListError> for Refusal {
+    fn from(error: ListError) -> Self {
+        match error {
+            ListError::Busy => Refusal::new(ServerError::TooManyRequests, error.to_string()),
+            ListError::Store(error) => error.into(),
+        }
+    }
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Here(error) => error.into(),
+            ChangeError::Refused(ref answer) if matches!(answer.status, 405 | 412) => {
+                Refusal::not_allowed(error.to_string())
+            }
+            _ => Refusal::not_ready(error.to_string()),
+        }
+    }
+}

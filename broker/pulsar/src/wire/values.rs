@@ -1,0 +1,47 @@
+//! Pulsar's ids and modes as those of topics, and back.
+
+use magnetar_broker_topic::{Acked, Acks, StartPosition};
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::pulsar::api;
+use magnetar_proto::pulsar::api::command_ack::AckType;
+
+/// A position as clients see it. No batch index: they take one as belonging to a single message.
+pub(crate) fn message_id(position: Position, partition: Option<i32>) -> api::MessageIdData {
+    api::MessageIdData {
+        ledger_id: position.ledger_id.0,
+        entry_id: position.entry_id.0,
+        partition,
+        ..Default::default()
+    }
+}
+
+/// `None` for an id that is no position.
+pub(crate) fn position(id: &api::MessageIdData) -> Option<Position> {
+    let ledger_id = LedgerId::from_wire(id.ledger_id as i64)?;
+    let entry_id = EntryId::from_wire(id.entry_id as i64)?;
+    Some(Position { ledger_id, entry_id })
+}
+
+/// A chunked message starts at its first chunk.
+pub(crate) fn start(id: &api::MessageIdData) -> StartPosition {
+    let first = id.first_chunk_message_id.as_deref().unwrap_or(id);
+    StartPosition::of_id(first.ledger_id.cast_signed(), first.entry_id.cast_signed(), ack_set(&id.ack_set))
+}
+
+pub(crate) fn acks(command: &api::CommandAck) -> Acks {
+    let cumulative = command.ack_type() == AckType::Cumulative;
+    Acks { cumulative, entries: command.message_id.iter().filter_map(acked).collect() }
+}
+
+fn acked(id: &api::MessageIdData) -> Option<Acked> {
+    let is_whole = id.ack_set.iter().all(|word| *word == 0);
+    Some(Acked {
+        position: position(id)?,
+        remaining: if is_whole { Vec::new() } else { ack_set(&id.ack_set) },
+        batch_size: id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0),
+    })
+}
+
+fn ack_set(words: &[i64]) -> Vec<u64> {
+    words.iter().map(|word| word.cast_unsigned()).collect()
+}

@@ -1,0 +1,8 @@
+//! Policies as values: what operators have set for topics, in the form in which topics act on it. `table` has a row for each.
+
+pub use magnetar_broker_topic::policies::{
+    AUTO_SCALE, Action, AgeQuota, AutoScale, Ceilings, DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY,
+    DeadLetterPolicies, DeadLetterPolicy, Fixed, GRANTS, Grants, Inactive, Keeps, Kind, POLICIES, Policy,
+    PolicyError, PolicySource, QuotaAction, RESOURCE_GROUP, Rate, ResourceGroup, StorageQuota, TopicPolicies,
+    Traffic,
+};

@@ -1,0 +1,13 @@
+//! One topic: its producers, its subscriptions and the log below them, owned by one task.
+
+pub use magnetar_broker_message::{Entry, Format};
+pub use magnetar_broker_topic::{
+    AccessMode, AckError, AckWaiter, Acked, Acks, AddProducer, Addressee, AtRest, Attached, Backlog, Client,
+    CloseReason, CompactionState, CompactionStats, CompactionStatus, ConnectionId, ConsumerKey,
+    ConsumerStats, CursorInternalStats, Delivery, Departed, Encoded, Handle, Holder, InProcess, IndexStats,
+    InitialPosition, InternalStats, KeySharedPolicy, LastMessageId, LedgerInternalStats, PUBLISH_COST_BYTES,
+    PeekedEntry, ProducerKey, ProducerNames, ProducerReady, Publish, PublisherStats, Purpose, Receipt,
+    ResourceGroups, Returned, SeekTarget, SequenceError, StartPosition, StoreElsewhere, Subscribe,
+    SubscriptionStats, SubscriptionType, TailBudget, TakesRuns, Told, TopicEnv, TopicError, TopicLimits,
+    TopicStats, Welcome, Why, open, returned,
+};

@@ -1,0 +1,308 @@
+//! The topic's task: the rooms of its state, and the loop that hands each event to the room that it is for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::MlEvent;
+use magnetar_broker_log::trouble::Trouble;
+use magnetar_proto::ids::Position;
+use tokio::sync::mpsc;
+
+use super::base::Base;
+use super::closing::Ending;
+use super::compaction::{self, Compacted, Compaction};
+use super::error::TopicError;
+use super::event::Event;
+use super::gauges::Meter;
+use super::mailbox::{Mailbox, Message};
+use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
+use super::request::{AddProducer, Name, ProducerReady, SeekTarget, Subscribe};
+use super::subscription::{Context, Stored, Subscriptions};
+use super::timer::Timer;
+use super::upkeep::{Rooms, Upkeep};
+
+/// They are loaded anew on demand.
+pub(super) static ENDED: Trouble = Trouble::new("keep topics open");
+
+/// State of a topic. Only its task touches it.
+pub(crate) struct Topic {
+    pub(super) base: Base,
+    pub(super) publishing: Publishing,
+    pub(super) subscriptions: Subscriptions,
+    /// `None`: it never was, and no policy asks for it.
+    pub(super) compaction: Option<Box<Compaction>>,
+    /// Locked while its messages are counted for the index.
+    pub(super) counting: Arc<tokio::sync::Mutex<()>>,
+    pub(super) upkeep: Upkeep,
+    pub(super) meter: Meter,
+    pub(super) loaded_ms: u64,
+}
+
+/// The task's end is the mailbox's: requests still in it are answered `NotReady` by being dropped.
+pub(super) async fn run(
+    mut topic: Topic,
+    mut mailbox: Mailbox,
+    mut reported: mpsc::UnboundedReceiver<Event>,
+) {
+    let mut timer = Timer::new(topic.base.env.environment.clock.clone());
+    // Of its own: the other one would be set anew for it after each write of a cursor.
+    let mut gauges_due = Timer::new(topic.base.env.environment.clock.clone());
+    // Grows with what waits: most topics never have more than a few requests at once.
+    let mut batch = Vec::new();
+    let mut is_flooded = false;
+    Box::pin(topic.clean_at_load()).await;
+    let closing = loop {
+        if std::mem::take(&mut is_flooded) {
+            // The topic's connections need the thread as well, and other topics do.
+            tokio::task::yield_now().await;
+        }
+        timer.set(topic.deadline());
+        gauges_due.set(topic.meter.deadline());
+        tokio::select! {
+            event = topic.base.log.next() => topic.on_ledger(event),
+            Some(event) = reported.recv() => topic.on_event(event).await,
+            taken = mailbox.take(&mut batch) => {
+                let Some(taken) = taken else { break None };
+                is_flooded = taken.is_flooded;
+            }
+            () = timer.expired() => topic.on_timer(),
+            () = gauges_due.expired() => { topic.write_gauges(None); }
+        }
+        let mut close = None;
+        for message in batch.drain(..) {
+            match message {
+                Message::Close(reason, mark, reply) => {
+                    close = topic.may_close(reason, mark, reply);
+                    if close.is_some() {
+                        break;
+                    }
+                }
+                Message::HandOver(reply) => {
+                    close = Some(Ending::HandedOver(reply));
+                    break;
+                }
+                message => topic.handle(message).await,
+            }
+        }
+        topic.settle().await;
+        topic.watch_gauges();
+        if close.is_some() {
+            break close;
+        }
+        if let Some(reason) = &topic.base.failed {
+            ENDED.failed(topic.base.now(), &topic.base.name, reason);
+            break None;
+        }
+    };
+    mailbox.close();
+    Box::pin(topic.close(closing)).await;
+}
+
+impl Topic {
+    async fn handle(&mut self, message: Message) {
+        match message {
+            Message::Publish(publish) => self.publishing.publish(publish, &mut self.base),
+            Message::Flow(key, permits) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.flow(key, permits, &cx);
+            }
+            Message::Ack(key, acks, waiter) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.acknowledge(key, acks, waiter.map(|waiter| *waiter), &cx);
+                self.base.due.release = true;
+            }
+            Message::Redeliver(key, ids, epoch) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.redeliver(key, &ids, epoch, &cx);
+            }
+            Message::ConnectionClosed(connection) => {
+                self.publishing.on_connection_closed(connection);
+                let (subscriptions, cx) = self.parts();
+                subscriptions.on_connection_closed(connection, &cx);
+                self.base.due.release = true;
+            }
+            Message::Writable(connection) => self.subscriptions.on_writable(connection),
+            // The caller may be gone by now. What waits is boxed: in this task it would take room for
+            // the largest of these requests as long as the topic is in memory.
+            Message::AddProducer(request, asked) => {
+                self.upkeep.note_use();
+                asked.answer(Box::pin(self.add_producer(*request)).await)
+            }
+            Message::CloseProducer(key, reply) => {
+                self.publishing.close_producer(key, reply, &mut self.base);
+            }
+            Message::Subscribe(request, asked) => {
+                self.upkeep.note_use();
+                asked.answer(Box::pin(self.subscribe(*request)).await)
+            }
+            Message::CloseConsumer(key, reply) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.remove_consumer(key, &cx);
+                self.base.due.release = true;
+                drop(reply.send(Ok(())));
+            }
+            Message::Request(request) => request(self).await,
+            Message::Policies(policies) => self.set_policies(*policies),
+            Message::Close(_, _, reply) => drop(reply.send(Err(TopicError::closed()))),
+            Message::HandOver(reply) => drop(reply.send(Err(TopicError::closed()))),
+        }
+    }
+
+    async fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Read(done) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.on_read(*done, &cx);
+            }
+            Event::Stored(Stored(name)) => self.on_stored(&name).await,
+            Event::Looked(looked) => {
+                let (upkeep, mut rooms) = self.rooms();
+                upkeep.on_looked(*looked, &mut rooms);
+            }
+            Event::Reviewed(reviewed) => Box::pin(self.on_reviewed(*reviewed)).await,
+            Event::Compaction(event) => self.on_compaction(*event),
+            Event::Departed(letter) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.on_departed(*letter, &cx);
+                self.base.due.release = true;
+            }
+        }
+    }
+
+    fn on_ledger(&mut self, event: MlEvent) {
+        match event {
+            MlEvent::Confirmed { up_to } => self.on_confirmed(up_to),
+            MlEvent::Writable | MlEvent::RolledOver { .. } | MlEvent::Trimmable => self.base.due.trim = true,
+            MlEvent::NotWritable(_) => self.publishing.give_up_deferred(),
+            MlEvent::Failed(error) => self.base.fail(&error.to_string()),
+        }
+        self.publishing.retry_deferred(&mut self.base);
+    }
+
+    /// Everything up to `up_to` is durable: receipts go out, and consumers may have it.
+    fn on_confirmed(&mut self, up_to: Position) {
+        self.publishing.on_confirmed(up_to, &mut self.base);
+        let retained = self.base.policies.retention_limits().and_then(|limits| limits.time);
+        let shortest_age = self.base.policies.shortest_age().into_iter().chain(retained).min();
+        self.base.ages.note(up_to, self.base.now_ms(), shortest_age);
+        self.base.due.release = true;
+        self.upkeep.on_entries(&self.base);
+        self.subscriptions.on_entries();
+    }
+
+    /// Lets what was taken become durable and receipted.
+    pub(super) async fn store_all(&mut self) {
+        while !self.publishing.is_settled() && self.base.failed.is_none() {
+            let event = self.base.log.next().await;
+            self.on_ledger(event);
+        }
+    }
+
+    async fn on_stored(&mut self, name: &Name) {
+        let now = self.base.now();
+        let durability = match &**name {
+            DEDUPLICATION_CURSOR => self.publishing.deduplication_mut().map(|d| d.durability_mut()),
+            compaction::CURSOR => self.compaction.as_mut().map(|c| c.durability_mut()),
+            name => self.subscriptions.durability_mut(name),
+        };
+        let Some(durability) = durability else { return };
+        match durability.on_stored(now).await {
+            Ok(more) => {
+                self.base.due.trim |= more;
+                if more && **name == *compaction::CURSOR {
+                    self.on_compaction_stored();
+                }
+            }
+            Err(error) => self.base.fail(&error.to_string()),
+        }
+    }
+
+    fn on_timer(&mut self) {
+        let (upkeep, mut rooms) = self.rooms();
+        upkeep.on_timer(&mut rooms);
+        self.publishing.retry_deferred(&mut self.base);
+        let (subscriptions, cx) = self.parts();
+        subscriptions.on_timer(&cx);
+        self.base.due.release = true;
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        let subscriptions = self.subscriptions.deadline(&self.base);
+        let compaction = self.compaction.as_ref().and_then(|compaction| compaction.deadline());
+        let upkeep = self.upkeep.deadline(&self.base, &self.subscriptions);
+        [subscriptions, self.publishing.deadline(), compaction, upkeep].into_iter().flatten().min()
+    }
+
+    /// After each batch of events: consumers get what is there for them, cursors are written, ledgers let go.
+    async fn settle(&mut self) {
+        Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
+        self.deliver();
+        self.subscriptions.persist_due(&self.base);
+        self.publishing.keep_deduplication(&self.base);
+        self.keep_compaction().await;
+        self.keep_clean();
+        let (upkeep, mut rooms) = self.rooms();
+        upkeep.settle(&mut rooms).await;
+        if let Some(index) = &mut self.base.index {
+            let is_compacted =
+                self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
+            index.settle(self.base.log.ledgers(), is_compacted);
+        }
+    }
+
+    fn deliver(&mut self) {
+        let (subscriptions, cx) = self.parts();
+        subscriptions.dispatch_due(&cx);
+    }
+
+    async fn add_producer(&mut self, mut request: AddProducer) -> Result<ProducerReady, TopicError> {
+        if self.base.terminated {
+            return Err(TopicError::Terminated);
+        }
+        if let Some(breach) = self.upkeep.breach() {
+            return Err(breach);
+        }
+        self.publishing.check_policies(&request, &self.base)?;
+        if let Some(name) = request.initial_subscription.take().filter(|name| !name.is_empty()) {
+            self.subscriptions.ensure_earliest(&name, &mut self.base).await?;
+        }
+        self.base.recover_producers().await?;
+        self.base.log.make_writable().await?;
+        if self.publishing.begins_deduplication(&self.base) {
+            self.finish_appends().await;
+        }
+        self.publishing.settle_deduplication(&mut self.base).await?;
+        self.publishing.add_producer(request, &mut self.base).await
+    }
+
+    async fn subscribe(&mut self, request: Subscribe) -> Result<(), TopicError> {
+        let compacted = self.compacted();
+        self.subscriptions.subscribe(request, &mut self.base, compacted.as_ref()).await
+    }
+
+    pub(super) async fn reset_cursor(&mut self, name: &str, target: SeekTarget) -> Result<(), TopicError> {
+        let compacted = self.compacted();
+        self.subscriptions.reset_cursor(name, target, &mut self.base, compacted.as_ref()).await
+    }
+
+    /// What readers may get in place of the log.
+    pub(super) fn compacted(&self) -> Option<Compacted> {
+        self.compaction.as_ref().and_then(|compaction| compaction.compacted()).cloned()
+    }
+
+    /// The subscriptions, and what they borrow while they work.
+    pub(super) fn parts(&mut self) -> (&mut Subscriptions, Context<'_>) {
+        (&mut self.subscriptions, self.base.context(self.compaction.as_deref()))
+    }
+
+    /// Upkeep, and what it takes care of.
+    pub(super) fn rooms(&mut self) -> (&mut Upkeep, Rooms<'_>) {
+        let rooms = Rooms {
+            base: &mut self.base,
+            publishing: &mut self.publishing,
+            subscriptions: &mut self.subscriptions,
+            compaction: self.compaction.as_deref(),
+        };
+        (&mut self.upkeep, rooms)
+    }
+}

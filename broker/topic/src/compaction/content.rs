@@ -1,0 +1,151 @@
+//! What compaction sees of an entry.
+
+use bytes::{Bytes, BytesMut};
+use magnetar_broker_message::compression::deflate;
+use magnetar_broker_message::contents::{messages, open};
+use magnetar_broker_message::conversion;
+use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto::pulsar::{batch, entry};
+
+/// An entry, looked into.
+pub(super) enum Content {
+    /// Written by a broker for brokers: no client ever sees it.
+    Marker,
+    Single(Single),
+    Batch(Batch),
+    /// It cannot be looked into: an encrypted batch, or one that is damaged.
+    Opaque,
+}
+
+pub(super) struct Single {
+    pub(super) key: Option<String>,
+    /// It deletes its key.
+    pub(super) is_tombstone: bool,
+    pub(super) chunk: Option<Chunk>,
+}
+
+/// A part of a larger message.
+pub(super) struct Chunk {
+    /// Of the whole message: unique among all producers.
+    pub(super) whole: Box<[u8]>,
+    pub(super) is_last: bool,
+}
+
+pub(super) struct Batch {
+    metadata: MessageMetadata,
+    pub(super) messages: Vec<InBatch>,
+    /// The entry's own bytes, if it is Kafka's. The fields above are converted from them, which loses details.
+    kafka: Option<Bytes>,
+}
+
+pub(super) struct InBatch {
+    metadata: SingleMessageMetadata,
+    payload: Bytes,
+    /// A binary key of Kafka's, in a form that no key of text has.
+    binary_key: Option<String>,
+}
+
+impl InBatch {
+    /// An earlier compaction has taken it out.
+    pub(super) fn is_gone(&self) -> bool {
+        self.metadata.compacted_out()
+    }
+
+    pub(super) fn key(&self) -> Option<&str> {
+        self.binary_key.as_deref().or(self.metadata.partition_key.as_deref())
+    }
+
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.metadata.null_value.unwrap_or(self.payload.is_empty())
+    }
+}
+
+/// Looks at what follows the broker's metadata in an entry.
+pub(super) fn look(headers_and_payload: &Bytes) -> Content {
+    let Ok((metadata, payload)) = open(headers_and_payload) else { return Content::Opaque };
+    if metadata.marker_type.is_some() {
+        return Content::Marker;
+    }
+    if metadata.num_messages_in_batch.is_none()
+        && metadata.producer_name == conversion::PRODUCER
+        && metadata.partition_key.is_none()
+    {
+        // A batch of Kafka's that cannot be converted.
+        return Content::Opaque;
+    }
+    if metadata.num_messages_in_batch.is_none() {
+        return Content::Single(single(&metadata, &payload));
+    }
+    let kafka =
+        entry::split(headers_and_payload).ok().filter(conversion::is_kafka).map(|parts| parts.payload);
+    opened(metadata, &payload, kafka).map_or(Content::Opaque, Content::Batch)
+}
+
+impl Content {
+    pub(super) fn has_tombstone(&self) -> bool {
+        match self {
+            Content::Marker | Content::Opaque => false,
+            Content::Single(single) => single.is_tombstone,
+            Content::Batch(batch) => {
+                batch.messages.iter().any(|message| !message.is_gone() && message.is_tombstone())
+            }
+        }
+    }
+}
+
+fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
+    // What is compressed or encrypted has bytes even if it is nothing.
+    let is_packed = metadata.compression() != CompressionType::None || !metadata.encryption_keys.is_empty();
+    let is_nothing = payload.is_empty() || (is_packed && metadata.uncompressed_size == Some(0));
+    let chunk = match (&metadata.uuid, metadata.chunk_id, metadata.num_chunks_from_msg) {
+        (Some(uuid), Some(id), Some(total)) => Some(Chunk {
+            whole: [metadata.producer_name.as_bytes(), b"\0", uuid.as_bytes()].concat().into(),
+            is_last: id + 1 >= total,
+        }),
+        _ => None,
+    };
+    Single {
+        key: metadata.partition_key.clone(),
+        is_tombstone: chunk.is_none() && (is_nothing || metadata.null_value()),
+        chunk,
+    }
+}
+
+/// `None` for a batch that cannot be looked into.
+fn opened(metadata: MessageMetadata, payload: &Bytes, kafka: Option<Bytes>) -> Option<Batch> {
+    let messages = messages(&metadata, payload)?;
+    let is_kafka = metadata.producer_name == conversion::PRODUCER;
+    let in_batch = |(mut metadata, payload): (SingleMessageMetadata, Bytes)| {
+        let binary =
+            metadata.partition_key.as_ref().filter(|_| is_kafka && metadata.partition_key_b64_encoded());
+        let binary_key = binary.map(|key| format!("\0{key}"));
+        // Only for Kafka is an empty value a value.
+        metadata.null_value = metadata.null_value.filter(|is_null| *is_null || is_kafka);
+        InBatch { metadata, payload, binary_key }
+    };
+    let messages = messages.into_iter().map(in_batch).collect();
+    Some(Batch { metadata, messages, kafka })
+}
+
+impl Batch {
+    /// The entry with the messages at these indexes only: the others keep their places, without content.
+    pub(super) fn with_only(mut self, kept: &[u32]) -> Option<Bytes> {
+        if let Some(batch) = &self.kafka {
+            return conversion::retain(batch, self.metadata.publish_time, kept);
+        }
+        let gone = || SingleMessageMetadata { compacted_out: Some(true), ..Default::default() };
+        let messages = self.messages.iter().zip(0_u32..).map(|(message, index)| {
+            match kept.binary_search(&index).is_ok() {
+                true => (message.metadata.clone(), &message.payload[..]),
+                false => (gone(), &[][..]),
+            }
+        });
+        let mut plain = BytesMut::new();
+        batch::encode(messages, &mut plain);
+        let compression = CompressionType::try_from(self.metadata.compression.unwrap_or_default()).ok()?;
+        self.metadata.uncompressed_size = Some(u32::try_from(plain.len()).ok()?);
+        self.metadata.compacted_batch_indexes = kept.iter().map(|index| *index as i32).collect();
+        let payload = deflate(compression, plain.freeze())?;
+        Some(entry::build(&self.metadata, &payload))
+    }
+}

@@ -1,0 +1,96 @@
+//! An entry of a compacted ledger: Pulsar's `RawMessage`, a message with the id that it has in the topic.
+//!
+//! ```text
+//! idSize u32 | MessageIdData | size u32 | headers and payload | compactedMs u64, optional
+//! ```
+//! Entries ascend by id. Only an entry with a tombstone has the last field, which Pulsar does not read.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::pulsar::api::MessageIdData;
+use prost::Message;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Stored {
+    pub(super) position: Position,
+    /// The headers and the payload, behind our stamp if there is one.
+    pub(super) bytes: Bytes,
+    /// When the entry was first compacted, in ms since 1970.
+    pub(super) compacted_ms: Option<u64>,
+}
+
+/// Copies what it is given.
+pub(super) fn encode(stored: &Stored, partition: Option<i32>) -> Bytes {
+    let (id, headers_and_payload) = (id(stored.position, partition), &stored.bytes);
+    let id_len = id.encoded_len();
+    let mut out =
+        BytesMut::with_capacity(2 * size_of::<u32>() + size_of::<u64>() + id_len + headers_and_payload.len());
+    out.put_u32(id_len as u32);
+    id.encode_raw(&mut out);
+    out.put_u32(
+        u32::try_from(headers_and_payload.len()).expect("bounded by the frame limit, far below 4 GiB"),
+    );
+    out.put_slice(headers_and_payload);
+    stored.compacted_ms.into_iter().for_each(|time| out.put_u64(time));
+    out.freeze()
+}
+
+/// What stands in front of a stored entry's headers.
+pub(super) fn stamp_of(stored: &Bytes) -> &[u8] {
+    let rest =
+        magnetar_proto::pulsar::entry::headers_and_payload(stored).map_or(stored.len(), |rest| rest.len());
+    &stored[..stored.len() - rest]
+}
+
+/// The id as Pulsar writes it.
+pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
+    MessageIdData {
+        ledger_id: position.ledger_id.0,
+        entry_id: position.entry_id.0,
+        partition,
+        ..Default::default()
+    }
+}
+
+/// Headers and payload are a slice of the entry.
+pub(super) fn decode(mut entry: Bytes) -> Result<Stored, String> {
+    let id = take(&mut entry, "id")?;
+    let id = MessageIdData::decode(id).map_err(|error| format!("a message's id: {error}"))?;
+    let position = Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id));
+    let bytes = take(&mut entry, "message")?;
+    Ok(Stored { position, bytes, compacted_ms: entry.try_get_u64().ok() })
+}
+
+fn take(entry: &mut Bytes, what: &str) -> Result<Bytes, String> {
+    let len = entry.try_get_u32().map_err(|_| format!("it ends inside its {what}"))? as usize;
+    if len > entry.len() {
+        return Err(format!("it ends inside its {what}"));
+    }
+    Ok(entry.split_to(len))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn an_entry_has_the_bytes_that_pulsar_writes() {
+        let position = Position::new(LedgerId(300), EntryId(7));
+        let stored = Stored { position, bytes: Bytes::from_static(b"\x0e\x01abc"), compacted_ms: None };
+        let encoded = encode(&stored, None);
+        // ledgerId (field 1) 300, entryId (field 2) 7.
+        assert_eq!(&encoded[..], b"\x00\x00\x00\x05\x08\xac\x02\x10\x07\x00\x00\x00\x05\x0e\x01abc");
+        assert_eq!(decode(encoded), Ok(stored.clone()));
+        let tombstone = Stored { compacted_ms: Some(5), ..stored };
+        assert_eq!(decode(encode(&tombstone, Some(3))), Ok(tombstone));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_give_an_entry_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+            let _ = decode(bytes.into());
+        }
+    }
+}

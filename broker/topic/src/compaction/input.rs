@@ -1,0 +1,97 @@
+//! The entries that a compaction reads: those of the former compacted ledger, then the log up to the new horizon.
+
+use std::sync::atomic::Ordering;
+
+use bytes::{Bytes, BytesMut};
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::Position;
+use magnetar_proto::pulsar::entry::headers_and_payload;
+use magnetar_proto::pulsar::stamp::Stamp;
+
+use super::compacted::Compacted;
+use super::entry::Stored;
+use super::job::{Job, JobError};
+use crate::delivery::after;
+use crate::index::Located;
+
+/// Entries read at a time, and their bytes.
+const READ_ENTRIES: usize = 1_000;
+const READ_BYTES: usize = 4 << 20;
+
+pub(super) struct Input<'a> {
+    job: &'a Job,
+    former: Option<(&'a Compacted, u64)>,
+    from: Position,
+    last: Option<Position>,
+    /// The last entry of the log that was read, in an indexed topic.
+    pub(super) located: Option<Located>,
+}
+
+impl<'a> Input<'a> {
+    pub(super) fn new(job: &'a Job) -> Self {
+        let former = job.former.as_ref().map(|former| (former, 0));
+        Input { job, former, from: job.from, last: None, located: None }
+    }
+
+    /// Returns the next entries that have not expired, with our stamps, or `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Stored>>, JobError> {
+        if self.job.stop.load(Ordering::Relaxed) {
+            return Err(JobError::Closed);
+        }
+        if let Some((former, first)) = &mut self.former {
+            let mut entries = former.read_stored(*first, READ_ENTRIES, READ_BYTES).await?;
+            *first += entries.len() as u64;
+            if !entries.is_empty() {
+                entries.retain(|entry| Some(entry.position) > self.job.expired);
+                return Ok(Some(entries));
+            }
+            self.former = None;
+        }
+        if self.last == Some(self.job.to) || self.job.from > self.job.to {
+            return Ok(None);
+        }
+        let read = self.job.topic.read(self.from, READ_ENTRIES, READ_BYTES, self.job.to).await?;
+        let Some((end, _)) = read.last() else {
+            // Acting on a part of the topic would lose the rest.
+            return Err(JobError::Short(self.last, self.job.to));
+        };
+        (self.last, self.from) = (Some(*end), after(*end));
+        let mut entries = Vec::with_capacity(read.len());
+        for (position, stored) in read {
+            let bytes = self.stamped(position, stored).await?;
+            if Some(position) > self.job.expired {
+                entries.push(Stored { position, bytes, compacted_ms: None });
+            }
+        }
+        Ok(Some(entries))
+    }
+
+    /// An entry that was only counted gets a stamp here, or it would lose its index with its ledger.
+    async fn stamped(&mut self, position: Position, stored: Bytes) -> Result<Bytes, JobError> {
+        let plain = headers_and_payload(&stored).map_err(|error| JobError::Entry(position, error))?;
+        if let Some(index) = Stamp::of(&stored).and_then(|stamp| stamp.time_max_ms.and(stamp.index)) {
+            self.located = Some(Located { position, end_index: index + 1 });
+            return Ok(stored);
+        }
+        let Some(locator) = &self.job.locator else { return Ok(plain) };
+        let entry = parse(position, stored);
+        let end_index = match self.located.filter(|known| after(known.position) == position) {
+            Some(known) => known.end_index + u64::from(entry.summary.num_messages),
+            None => locator.locate(position, None).await?.end_index,
+        };
+        self.located = Some(Located { position, end_index });
+        if entry.bytes.is_empty() {
+            return Ok(plain);
+        }
+        let stamp = Stamp {
+            stored_ms: self.job.ages.span(locator.ledgers(), position, self.job.now_ms).time_of(&entry),
+            index: Some(end_index - 1),
+            time_max_ms: Some(entry.summary.publish_time),
+            ..Stamp::default()
+        };
+        let mut out = BytesMut::new();
+        stamp.write(&mut out);
+        out.extend_from_slice(&entry.bytes);
+        Ok(out.freeze())
+    }
+}

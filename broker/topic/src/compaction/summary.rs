@@ -1,0 +1,73 @@
+//! Facts about a compacted ledger. The compaction cursor stores them, so that they are known without reading the ledger.
+
+use magnetar_broker_log::cursor::Cursor;
+
+use crate::policies::cleanup::{CompactionRules, Dirty};
+
+/// The names of the cursor's properties, in the order of [`Summary::fields`].
+const PROPERTIES: [&str; 6] = [
+    "magnetar.CompactedAtMs",
+    "magnetar.CompactedBytes",
+    "magnetar.EndIndex",
+    "magnetar.TimeMaxMs",
+    "magnetar.OldestTombstoneMs",
+    "magnetar.ReplacesLogAtMs",
+];
+
+/// Times are in ms since 1970. Every field is `None` for a ledger that Pulsar or an earlier release has written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    pub(crate) written_ms: Option<u64>,
+    pub bytes: Option<u64>,
+    /// The index that follows the horizon, in an indexed topic.
+    pub(crate) end_index: Option<u64>,
+    /// The latest timestamp of any record that has an index.
+    pub(crate) time_max_ms: Option<u64>,
+    /// The first compaction of the oldest tombstone that waits for its time to end.
+    pub(crate) tombstone_ms: Option<u64>,
+    /// From this time on the ledger has every tombstone that readers may need, and the log up to the horizon is not read.
+    pub replaces_log_at_ms: Option<u64>,
+}
+
+impl Summary {
+    pub fn of(cursor: &Cursor) -> Self {
+        let mut summary = Summary::default();
+        for (name, field) in PROPERTIES.into_iter().zip(summary.fields()) {
+            let found = cursor.properties().iter().find(|(key, _)| key == name);
+            *field = found.and_then(|(_, value)| u64::try_from(*value).ok());
+        }
+        summary
+    }
+
+    pub(super) fn properties(mut self) -> Vec<(String, i64)> {
+        let named = PROPERTIES.into_iter().zip(self.fields());
+        named
+            .filter_map(|(name, field)| Some((name.into(), i64::try_from((*field)?).unwrap_or(i64::MAX))))
+            .collect()
+    }
+
+    fn fields(&mut self) -> [&mut Option<u64>; 6] {
+        let Summary { written_ms, bytes, end_index, time_max_ms, tombstone_ms, replaces_log_at_ms } = self;
+        [written_ms, bytes, end_index, time_max_ms, tombstone_ms, replaces_log_at_ms]
+    }
+
+    pub(crate) fn replaces_log(&self, now_ms: u64) -> bool {
+        self.replaces_log_at_ms.is_some_and(|at| at <= now_ms)
+    }
+
+    /// When the log behind this ledger is to be compacted, given its bytes and the time of its first entry.
+    pub fn log_due_ms(
+        &self,
+        rules: &CompactionRules,
+        threshold: Option<u64>,
+        since_ms: u64,
+        bytes: u64,
+    ) -> u64 {
+        rules.due_ms(Dirty { since_ms, bytes, clean_bytes: self.bytes.unwrap_or(0) }, threshold)
+    }
+
+    /// When the oldest tombstone is to be removed.
+    pub fn tombstone_due_ms(&self, rules: &CompactionRules) -> Option<u64> {
+        Some(self.tombstone_ms?.saturating_add(rules.tombstones_ms))
+    }
+}

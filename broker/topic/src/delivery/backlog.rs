@@ -1,0 +1,74 @@
+//! Reads a subscription's backlog beside the topic, as it was when it was asked for: the topic goes on meanwhile.
+
+use magnetar_broker_log::cursor::Cursor;
+use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
+use magnetar_broker_message::Entry;
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::Position;
+
+use crate::error::TopicError;
+use crate::request::PeekedEntry;
+
+/// Entries and bytes read at a time.
+const READ_ENTRIES: usize = 200;
+const READ_BYTES: usize = 4 << 20;
+
+/// Entries acknowledged out of order that are passed over, at most: a second's work, so many at a time.
+const PASSED_MAX: usize = 20_000_000;
+const PASSED_AT_ONCE: usize = 10_000;
+
+pub struct Backlog {
+    reader: MlReader,
+    cursor: Cursor,
+    ledgers: LedgerList,
+    next: Position,
+    passed: usize,
+}
+
+impl Backlog {
+    pub(crate) fn new(reader: MlReader, cursor: Cursor, ledgers: LedgerList) -> Self {
+        let next = ledgers.next_after(cursor.mark_delete());
+        Backlog { reader, cursor, ledgers, next, passed: 0 }
+    }
+
+    /// Goes on at this entry, if it is not before.
+    pub fn skip_to(&mut self, first: Position) {
+        self.next = self.next.max(first);
+    }
+
+    /// Whether it was left because too many entries are acknowledged in the midst of it.
+    pub fn was_left(&self) -> bool {
+        self.passed >= PASSED_MAX
+    }
+
+    /// Some of the next entries, in order; none at the end, or where it was left.
+    pub async fn next(&mut self) -> Result<Vec<PeekedEntry>, TopicError> {
+        let Some(last) = self.ledgers.last_confirmed() else { return Ok(Vec::new()) };
+        loop {
+            while self.next <= last && self.cursor.is_acked(self.next) && self.passed < PASSED_MAX {
+                self.next = self.ledgers.next_valid(self.next);
+                self.passed += 1;
+                if self.passed.is_multiple_of(PASSED_AT_ONCE) {
+                    tokio::task::yield_now().await;
+                }
+            }
+            if self.next > last || self.was_left() {
+                return Ok(Vec::new());
+            }
+            let read = self.reader.read(self.next, READ_ENTRIES, READ_BYTES, last).await;
+            let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
+            let Some((end, _)) = read.last() else { return Ok(Vec::new()) };
+            self.next = self.ledgers.next_valid(*end);
+            let unacked = read.into_iter().filter(|(position, _)| !self.cursor.is_acked(*position));
+            let found: Vec<PeekedEntry> =
+                unacked.map(|(position, bytes)| peeked(parse(position, bytes))).collect();
+            if !found.is_empty() {
+                return Ok(found);
+            }
+        }
+    }
+}
+
+pub(crate) fn peeked(entry: Entry) -> PeekedEntry {
+    PeekedEntry { position: entry.position, headers_and_payload: entry.for_pulsar().bytes.clone() }
+}

@@ -1,0 +1,17 @@
+//! Entries on their way out: the newest ones in memory, the others read from bookies.
+
+mod backlog;
+mod finder;
+mod history;
+mod reads;
+mod runs;
+mod tail_cache;
+
+pub use backlog::Backlog;
+pub(super) use backlog::peeked;
+pub(super) use finder::Finder;
+pub use history::History;
+pub(super) use reads::{Ahead, Entries, ReadDone, Reads, Source, after};
+pub(super) use runs::{Piece, Runs, Wanted};
+pub use tail_cache::TailBudget;
+pub(super) use tail_cache::{TailCache, expired_before_ms};

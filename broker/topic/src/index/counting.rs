@@ -1,0 +1,240 @@
+//! How a topic gets its index, and how its next owner finds the index and the producers again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger, MlError};
+use magnetar_broker_message::Format;
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::LedgerId;
+use magnetar_proto::kafka::batch::Header;
+use magnetar_proto::pulsar::stamp::Stamp;
+use prost::Message;
+use tokio::sync::watch;
+
+use super::idempotence::Producers;
+use super::stretch::{READ_BYTES, READ_ENTRIES, Stretch};
+use super::{Bounds, Index, Locator, saved};
+use crate::actor::Topic;
+use crate::base::Base;
+use crate::delivery::after;
+use crate::error::TopicError;
+use crate::handle::Handle;
+use crate::rates::Counter;
+
+/// So much is counted while the topic waits. More is counted beside it, and then what came meanwhile.
+const AT_ONCE_BYTES: u64 = 4 << 20;
+
+/// Producers may be as fast as the counting: in the last round the topic waits for all that is left.
+const ROUNDS: usize = 8;
+
+/// Ledgers that were read whole, each from index 0.
+type Counted = BTreeMap<LedgerId, Indexes>;
+
+impl Handle {
+    /// Indexes the topic unless it is, and follows its bounds until it closes. `NotReady` while another caller counts. Cancel-safe:
+    /// the counting goes on.
+    pub async fn index(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
+        let known = self.look(|topic| match &topic.base.index {
+            Some(index) => Ok(Ok(index.bounds.subscribe())),
+            None => Ok(Err(Arc::clone(&topic.counting).try_lock_owned())),
+        });
+        let busy = || TopicError::NotReady("its stored messages are being counted; try again".into());
+        let turn = match known.await? {
+            Ok(bounds) => return Ok(bounds),
+            Err(turn) => turn.map_err(|_| busy())?,
+        };
+        let topic = self.clone();
+        tokio::spawn(async move { (topic.count().await, turn).0 }).await.map_err(|_| busy())?
+    }
+
+    async fn count(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
+        let (mut counted, mut round) = (Counted::new(), 0);
+        loop {
+            round += 1;
+            let known = counted.clone();
+            let left = match self.run(move |topic| topic.begin_index(known, round == ROUNDS).boxed()).await? {
+                Ok(bounds) => return Ok(bounds),
+                Err(left) => left,
+            };
+            // One that fails may have been deleted; otherwise the last round tells why.
+            for stretch in left {
+                counted.extend(stretch.count().await.map(|indexes| (stretch.id, indexes)));
+            }
+        }
+    }
+}
+
+impl Topic {
+    /// Indexes the topic unless it is indexed, and keeps the topic waiting while it counts.
+    pub(crate) async fn index_now(&mut self) -> Result<(), TopicError> {
+        if self.base.index.is_some() {
+            return Ok(());
+        }
+        let busy = |_| TopicError::NotReady("its stored messages are being counted; try again".into());
+        let _turn = Arc::clone(&self.counting).try_lock_owned().map_err(busy)?;
+        self.begin_index(Counted::new(), true).await.map(drop)
+    }
+
+    /// Closes the ledger in use, so that none is stamped in part. Gives what is still to be counted, if that is much.
+    async fn begin_index(
+        &mut self,
+        mut counted: Counted,
+        is_last: bool,
+    ) -> Result<Result<watch::Receiver<Bounds>, Vec<Stretch>>, TopicError> {
+        self.base.log.stored()?;
+        self.finish_appends().await;
+        if !self.publishing.is_settled() {
+            return Err(TopicError::NotReady("what was published is not stored yet; try again".into()));
+        }
+        let ml = self.base.log.stored_mut()?;
+        if !ml.uncounted().is_empty() {
+            ml.close_ledger().await.map_err(not_ready)?;
+        }
+        let left = ml.uncounted().into_iter().filter(|id| !counted.contains_key(id));
+        let left: Vec<_> = left.filter_map(|id| Stretch::of(ml, id)).collect();
+        let bytes: u64 =
+            left.iter().filter_map(|stretch| Some(ml.ledgers().get(stretch.id)?.closed_size())).sum();
+        if bytes > AT_ONCE_BYTES && !is_last {
+            return Ok(Err(left));
+        }
+        for stretch in left {
+            counted.insert(stretch.id, stretch.count().await?);
+        }
+        if let Err(error) = record(ml, &counted).await {
+            // The list is indexed and the topic is not.
+            self.base.fail(&error.to_string());
+            return Err(error);
+        }
+        // What it has is without indexes.
+        self.base.cache.clear();
+        self.upkeep.on_indexed(&self.base);
+        let index = self.take_up_index()?;
+        index.producers = Some(Producers::default());
+        let bounds = index.bounds.subscribe();
+        self.skip_expired_indexes().await?;
+        Ok(Ok(bounds))
+    }
+
+    /// Of a topic that is opened: finds the indexes of the ledgers that were recovered, or that another system has written.
+    pub(crate) async fn recover_index(&mut self) -> Result<(), TopicError> {
+        let Ok(ml) = self.base.log.stored_mut() else { return Ok(()) };
+        let Some(mut next) = ml.ledgers().next_index() else { return Ok(()) };
+        let mut found = Counted::new();
+        for stretch in Vec::from_iter(ml.uncounted().into_iter().filter_map(|id| Stretch::of(ml, id))) {
+            let indexes = match stretch.stamped().await?.filter(|indexes| indexes.first >= next) {
+                Some(stamped) => stamped,
+                None => stretch.count().await?,
+            };
+            next = placed(indexes, next).end;
+            found.insert(stretch.id, indexes);
+        }
+        if !found.is_empty() {
+            record(ml, &found).await?;
+        }
+        self.take_up_index().map(drop)
+    }
+
+    /// Entries that expired before the topic was indexed are counted, and are not read.
+    async fn skip_expired_indexes(&mut self) -> Result<(), TopicError> {
+        let ml = self.base.log.stored_mut()?;
+        let (Some(last), Some(locator)) = (ml.ledgers().expired(), Locator::new(ml)) else { return Ok(()) };
+        let end_index = locator.locate(last, None).await?.end_index;
+        self.base.index.iter_mut().for_each(|index| index.move_start(ml, Some(end_index), None));
+        let is_compacted = self.compacted().is_some();
+        self.base.index.iter_mut().for_each(|index| index.settle(self.base.log.ledgers(), is_compacted));
+        Ok(())
+    }
+
+    fn take_up_index(&mut self) -> Result<&mut Index, TopicError> {
+        let (ml, is_compacted) = (self.base.log.stored()?, self.compacted().is_some());
+        let mut index = Index::new(ml, Counter::new(self.base.now()));
+        index.settle(ml.ledgers(), is_compacted);
+        Ok(self.base.index.insert(Box::new(index)))
+    }
+}
+
+/// What was counted from 0 follows what is there.
+fn placed(indexes: Indexes, next: u64) -> Indexes {
+    if indexes.is_stamped { indexes } else { Indexes { first: next, end: next + indexes.end, ..indexes } }
+}
+
+async fn record(ml: &mut ManagedLedger, found: &Counted) -> Result<(), TopicError> {
+    let mut next = ml.ledgers().next_index().unwrap_or(0);
+    let place = |id| {
+        let indexes = placed(found[&id], next);
+        next = indexes.end;
+        (id, indexes)
+    };
+    ml.index(ml.uncounted().into_iter().map(place).collect()).await.map_err(not_ready)
+}
+
+fn not_ready(error: MlError) -> TopicError {
+    TopicError::NotReady(format!("index the topic: {error}"))
+}
+
+impl Base {
+    /// Before the first producer is let in: reads the newest snapshot of idempotent producers, and the batches behind it.
+    pub(crate) async fn recover_producers(&mut self) -> Result<(), TopicError> {
+        let Some(index) = self.index.as_mut().filter(|index| index.producers.is_none()) else {
+            return Ok(());
+        };
+        let ml = self.log.stored_mut()?;
+        let first =
+            ml.ledgers().iter().find_map(|(_, info)| info.indexes).map_or(index.end, |indexes| indexes.first);
+        // A broker that does not know the saved producers may have deleted batches that followed them.
+        let (saved_at, mut producers) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
+        index.snapshot_at = newest_snapshot(Stretch::at(ml, u64::MAX)).await?;
+        if let Some(at) = index.snapshot_at {
+            let from = if at >= first { at } else { saved_at };
+            index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;
+        }
+        index.producers = Some(producers);
+        Ok(())
+    }
+}
+
+async fn newest_snapshot(last: Option<(Stretch, Indexes)>) -> Result<Option<u64>, TopicError> {
+    let Some((last, indexes)) = last else { return Ok(None) };
+    let stamp = last.stamp(last.last()).await?.filter(|_| indexes.is_stamped);
+    Ok(stamp.and_then(|(first, stamp)| first.checked_sub(stamp.since_snapshot?)))
+}
+
+/// The ledgers that have this index or later ones.
+fn behind(ml: &ManagedLedger, from: u64) -> Vec<(Stretch, Indexes)> {
+    let indexed = ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
+    let reaching = indexed.filter(|(_, indexes)| indexes.end > from);
+    reaching.filter_map(|(id, indexes)| Some((Stretch::of(ml, id)?, indexes))).collect()
+}
+
+/// From an index on, or from what retention has left. Gives the entries and bytes that were read.
+async fn replay(
+    ledgers: Vec<(Stretch, Indexes)>,
+    from: u64,
+    producers: &mut Producers,
+) -> Result<(usize, usize), TopicError> {
+    let (mut entries, mut bytes) = (0, 0);
+    for (stretch, indexes) in ledgers {
+        let mut at = match indexes.first < from {
+            true => stretch.find(from, indexes, None).await?.position,
+            false => stretch.position(0),
+        };
+        while at <= stretch.last() {
+            for (position, stored) in stretch.read_stored(at, READ_ENTRIES, READ_BYTES).await? {
+                (at, entries, bytes) = (after(position), entries + 1, bytes + stored.len());
+                if let Some(stamp) = Stamp::of(&stored).filter(|stamp| stamp.since_snapshot == Some(0)) {
+                    let damaged = |error| {
+                        TopicError::Persistence(format!("the producers noted at {position}: {error}"))
+                    };
+                    *producers = Producers::decode(stamp.snapshot).map_err(damaged)?;
+                }
+                let entry = parse(position, stored);
+                if let (Format::Kafka, Ok(header)) = (entry.format, Header::read(&entry.bytes)) {
+                    producers.note(&header, entry.index, entry.stored_ms);
+                }
+            }
+        }
+    }
+    Ok((entries, bytes))
+}

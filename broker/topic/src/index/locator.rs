@@ -1,0 +1,59 @@
+//! Finds the index of an entry by its position, beside the topic's task.
+
+use magnetar_broker_log::managed_ledger::{LedgerList, ManagedLedger, MlReader};
+use magnetar_proto::ids::Position;
+
+use super::stretch::{Point, Stretch};
+use crate::delivery::after;
+use crate::error::TopicError;
+
+/// An entry, and the index that follows its last message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Located {
+    pub(crate) position: Position,
+    pub(crate) end_index: u64,
+}
+
+/// A picture of an indexed log.
+pub(crate) struct Locator {
+    list: LedgerList,
+    reader: MlReader,
+}
+
+impl Locator {
+    /// Returns `None` if the log is not indexed.
+    pub(crate) fn new(ml: &ManagedLedger) -> Option<Self> {
+        ml.ledgers().next_index()?;
+        Some(Locator { list: ml.ledgers().clone(), reader: ml.reader() })
+    }
+
+    pub(crate) fn ledgers(&self) -> &LedgerList {
+        &self.list
+    }
+
+    /// A ledger without stamps is read up to the entry, starting behind `known` if that is an earlier entry of it.
+    pub(crate) async fn locate(
+        &self,
+        position: Position,
+        known: Option<Located>,
+    ) -> Result<Located, TopicError> {
+        let (id, gone) =
+            (position.ledger_id, || TopicError::Persistence(format!("entry {position} has no index")));
+        let info = self.list.get(id).ok_or_else(gone)?;
+        let indexes = info.indexes.ok_or_else(gone)?;
+        let stretch = Stretch::within(&self.list, self.reader.clone(), id).ok_or_else(gone)?;
+        let end_index = if info.entries() == Some(position.entry_id.0 + 1) {
+            indexes.end
+        } else if indexes.is_stamped {
+            stretch.stamp(position).await?.and_then(|(_, stamp)| stamp.index).ok_or_else(gone)? + 1
+        } else {
+            let from =
+                match known.filter(|known| known.position.ledger_id == id && known.position <= position) {
+                    Some(known) => Point { position: after(known.position), index: known.end_index },
+                    None => Point { position: stretch.position(0), index: indexes.first },
+                };
+            stretch.count_through(from, position).await?
+        };
+        Ok(Located { position, end_index })
+    }
+}

@@ -1,0 +1,253 @@
+//! Reading by index, without a cursor: from the tail cache, from a ledger, or from what compaction has left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use magnetar_broker_log::managed_ledger::Indexes;
+use magnetar_broker_message::Entry;
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::Position;
+use tokio::sync::watch;
+
+use super::stretch::{Point, READ_ENTRIES, Stretch};
+use super::{Bounds, Index, START_PROPERTY};
+use crate::actor::Topic;
+use crate::compaction::Compacted;
+use crate::error::TopicError;
+use crate::handle::Handle;
+
+/// Keeps its topic in memory, and the newest entries in the cache.
+pub struct IndexReader {
+    topic: Handle,
+    bounds: watch::Receiver<Bounds>,
+    /// The entries that were read last and what follows them: who goes on from there needs no search.
+    recent: Vec<Point>,
+    _place: Arc<()>,
+}
+
+/// What there is from an index on.
+pub enum Read {
+    /// In order, one at least. The first has the index, or is the next that compaction has left.
+    Entries(Vec<Entry>),
+    /// No message is left up to this index.
+    Gap(u64),
+    /// Nothing before this time of the broker's clock, because of the topic's dispatch rate.
+    Wait(Duration),
+}
+
+/// The last entry may go beyond it.
+#[derive(Clone, Copy)]
+struct Amount {
+    messages: u64,
+    bytes: usize,
+}
+
+impl Amount {
+    fn of(mut self, entries: impl IntoIterator<Item = Entry>) -> Vec<Entry> {
+        let fits = |entry: &Entry| {
+            let fits = self.messages > 0 && self.bytes > 0;
+            self.messages = self.messages.saturating_sub(entry.summary.num_messages.into());
+            self.bytes = self.bytes.saturating_sub(entry.bytes.len());
+            fits
+        };
+        entries.into_iter().take_while(fits).take(READ_ENTRIES).collect()
+    }
+
+    fn entries(self) -> usize {
+        self.messages.min(READ_ENTRIES as u64) as usize
+    }
+}
+
+enum Plan {
+    Done(Read),
+    Ledger(Stretch, Indexes, Amount),
+    /// Up to the index at which the log begins.
+    Compacted(Compacted, u64, Amount),
+}
+
+impl Handle {
+    /// See [`Self::index`].
+    pub async fn index_reader(&self) -> Result<IndexReader, TopicError> {
+        let bounds = self.index().await?;
+        let place = self.look(|topic| {
+            topic.upkeep.note_use();
+            Ok(Arc::clone(&topic.index()?.readers))
+        });
+        Ok(IndexReader { topic: self.clone(), bounds, recent: Vec::new(), _place: place.await? })
+    }
+
+    /// Moves the start to an index, durably, and lets go of the ledgers before it that no subscription needs.
+    pub async fn delete_before(&self, start: u64) -> Result<(), TopicError> {
+        self.run(move |topic| topic.delete_before(start).boxed()).await
+    }
+}
+
+impl IndexReader {
+    pub fn topic(&self) -> &Handle {
+        &self.topic
+    }
+
+    /// `None`: the topic has closed.
+    pub fn bounds(&mut self) -> Option<Bounds> {
+        let bounds = *self.bounds.borrow_and_update();
+        (!self.topic.is_closed()).then_some(bounds)
+    }
+
+    /// Resolves when [`Self::bounds`] would tell something new. Cancel-safe.
+    pub async fn changed(&mut self) {
+        if self.bounds.changed().await.is_err() {
+            self.topic.closed().await;
+        }
+    }
+
+    /// From an index within the bounds on, for a consumer: it counts as delivered, and against the dispatch rate. Cancel-safe.
+    pub async fn read(&mut self, from: u64, bytes_max: usize) -> Result<Read, TopicError> {
+        self.read_as(from, bytes_max, true).await
+    }
+
+    pub(super) async fn read_as(
+        &mut self,
+        mut from: u64,
+        bytes_max: usize,
+        is_delivery: bool,
+    ) -> Result<Read, TopicError> {
+        let (entries, amount) = loop {
+            from = match self.topic.look(move |topic| topic.plan(from, bytes_max.max(1), is_delivery)).await?
+            {
+                Plan::Done(Read::Gap(end)) => end,
+                Plan::Done(read) => return Ok(read),
+                Plan::Ledger(stretch, indexes, amount) => {
+                    break (self.read_ledger(&stretch, indexes, from, amount).await?, amount);
+                }
+                Plan::Compacted(compacted, end, amount) => {
+                    let read = compacted.read_from_index(from, amount.entries(), amount.bytes).await;
+                    let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
+                    let entries = read.into_iter().map(|(position, stored)| parse(position, stored));
+                    let entries: Vec<_> =
+                        entries.filter(|entry| entry.end_index() > from && entry.index < end).collect();
+                    if !entries.is_empty() {
+                        break (entries, amount);
+                    }
+                    end
+                }
+            };
+            if from >= self.bounds.borrow().end {
+                return Ok(Read::Gap(from));
+            }
+        };
+        // A ledger may know of durable entries that the topic has not told yet.
+        let end = self.bounds.borrow().end;
+        let entries = amount.of(entries.into_iter().take_while(|entry| entry.index < end));
+        if is_delivery {
+            let delivered = totals(&entries);
+            self.topic.look(move |topic| topic.delivered(delivered)).await?;
+        }
+        Ok(Read::Entries(entries))
+    }
+
+    async fn read_ledger(
+        &mut self,
+        stretch: &Stretch,
+        indexes: Indexes,
+        from: u64,
+        amount: Amount,
+    ) -> Result<Vec<Entry>, TopicError> {
+        let before = self.recent.partition_point(|point| point.index <= from);
+        let known =
+            self.recent[..before].last().copied().filter(|point| point.position.ledger_id == stretch.id);
+        let point = match known {
+            Some(point) if point.index == from || before < self.recent.len() => point,
+            _ if from == indexes.first => Point { position: stretch.position(0), index: from },
+            known => stretch.find(from, indexes, known).await?,
+        };
+        let entries = stretch.read(point, amount.entries(), amount.bytes).await?;
+        self.recent = [point].into_iter().chain(entries.iter().map(Point::after)).collect();
+        Ok(entries)
+    }
+}
+
+/// Messages and bytes.
+fn totals(entries: &[Entry]) -> (u64, usize) {
+    let messages = entries.iter().map(|entry| u64::from(entry.summary.num_messages));
+    (messages.sum(), entries.iter().map(|entry| entry.bytes.len()).sum())
+}
+
+impl Topic {
+    pub(super) fn index(&mut self) -> Result<&mut Index, TopicError> {
+        self.base.index.as_deref_mut().ok_or_else(TopicError::closed)
+    }
+
+    /// The index at which the log goes on, at or after this one.
+    pub(super) fn log_from(&mut self, index: u64) -> Result<u64, TopicError> {
+        let Index { end, log_start, .. } = *self.index()?;
+        let index = index.max(log_start);
+        let mut ledgers = self.base.log.ledgers().iter().filter_map(|(_, info)| info.indexes);
+        Ok(ledgers
+            .find(|indexes| indexes.end > index)
+            .map_or(end, |indexes| indexes.first.max(index))
+            .min(end))
+    }
+
+    fn plan(&mut self, from: u64, bytes_max: usize, is_delivery: bool) -> Result<Plan, TopicError> {
+        let Bounds { start, end } = *self.index()?.bounds.borrow();
+        if !(start..end).contains(&from) {
+            return Err(TopicError::Persistence(format!("message {from} was deleted meanwhile")));
+        }
+        let mut amount = Amount { messages: u64::MAX, bytes: bytes_max };
+        let rate = self.subscriptions.rate();
+        if is_delivery && rate.is_limited() {
+            let allowed = rate.allows(self.base.now());
+            if allowed.is_spent() {
+                return Ok(Plan::Done(Read::Wait(rate.opens_at())));
+            }
+            amount =
+                Amount { messages: allowed.messages, bytes: allowed.bytes.min(bytes_max as u64) as usize };
+        }
+        let is_in_log = from >= self.index()?.log_start;
+        let cached = amount.of(self.base.cache.at_index(from).take_while(|_| is_in_log).cloned());
+        if !cached.is_empty() {
+            if is_delivery {
+                self.delivered(totals(&cached))?;
+            }
+            return Ok(Plan::Done(Read::Entries(cached)));
+        }
+        Ok(match (Stretch::at(self.base.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
+            (Some((stretch, indexes)), _) if from < indexes.end => Plan::Ledger(stretch, indexes, amount),
+            (None, Some(compacted)) => Plan::Compacted(compacted, self.log_from(from + 1)?, amount),
+            _ => Plan::Done(Read::Gap(self.log_from(from + 1)?)),
+        })
+    }
+
+    fn delivered(&mut self, (messages, bytes): (u64, usize)) -> Result<(), TopicError> {
+        self.index()?.outgoing.add(messages, bytes);
+        let rate = self.subscriptions.rate();
+        if rate.is_limited() {
+            rate.spend(messages, bytes as u64, self.base.now());
+        }
+        Ok(())
+    }
+
+    async fn delete_before(&mut self, start: u64) -> Result<(), TopicError> {
+        if start <= self.index()?.deleted_before {
+            return Ok(());
+        }
+        let ml = self.base.log.stored_mut()?;
+        let stored = ml.set_property(START_PROPERTY, &start.to_string()).await;
+        stored.map_err(|error| TopicError::Metadata(error.to_string()))?;
+        // The one in use stays: more may be appended to it before it could be closed.
+        let passed = ml.ledgers().iter().rev().find_map(|(id, info)| {
+            let last = info
+                .entries()
+                .filter(|_| info.indexes.is_some_and(|indexes| indexes.end <= start))?
+                .checked_sub(1)?;
+            Some(Position::new(id, magnetar_proto::ids::EntryId(last)))
+        });
+        if let Some(last) = passed {
+            self.upkeep.truncate(last);
+            self.base.due.trim = true;
+        }
+        self.index()?.deleted_before = start;
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! Idempotent producers outlive the ledgers that hold their last snapshot: the most recent ones are saved in the topic's record.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use magnetar_broker_log::managed_ledger::ManagedLedger;
+use magnetar_proto::ids::LedgerId;
+use prost::Message;
+
+use super::idempotence::Producers;
+use crate::base::Base;
+use crate::error::TopicError;
+
+/// `index base64`: the producers as they were before the message with that index.
+const PROPERTY: &str = "magnetar.producers";
+
+/// Returns the saved producers, and the index from which the log has to be replayed over them.
+pub(super) fn read(ml: &ManagedLedger) -> Option<(u64, Producers)> {
+    let (index, encoded) = ml.property(PROPERTY)?.split_once(' ')?;
+    Some((index.parse().ok()?, Producers::decode(&BASE64_STANDARD.decode(encoded).ok()?[..]).ok()?))
+}
+
+impl Base {
+    /// Makes sure that the producers can be recovered without the ledgers up to `leaving`. The record that drops those ledgers is
+    /// written after this change or with it.
+    pub(crate) async fn save_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
+        self.recover_producers().await?;
+        self.save_known_producers(leaving)
+    }
+
+    /// The same, and it does nothing unless a producer has come since the topic was loaded.
+    pub(crate) fn save_known_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
+        let now_ms = self.now_ms();
+        let Some((index, producers)) =
+            self.index.as_ref().and_then(|index| Some((index, index.producers.as_ref()?)))
+        else {
+            return Ok(());
+        };
+        let ml = self.log.stored_mut()?;
+        let left = ml.ledgers().iter().take_while(|(id, _)| *id <= leaving);
+        let Some(kept_from) = left.filter_map(|(_, info)| Some(info.indexes?.end)).max() else {
+            return Ok(());
+        };
+        if index.end < kept_from {
+            return Err(TopicError::NotReady("its newest batches are not confirmed yet".into()));
+        }
+        if index.snapshot_at.is_some_and(|at| (kept_from..index.end).contains(&at)) {
+            ml.note_property(PROPERTY, None);
+        } else if read(ml).is_none_or(|(at, _)| at < kept_from) {
+            let encoded = producers.most_recent(index.end, now_ms).encode_to_vec();
+            let text =
+                (!encoded.is_empty()).then(|| format!("{} {}", index.end, BASE64_STANDARD.encode(encoded)));
+            ml.note_property(PROPERTY, text);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! Searches by the timestamps of records, which come from producers and are in no order.
+//!
+//! Ledgers, stamps and the compacted ledger each note the latest time in them. These notes only say where to start reading; the
+//! answer always comes from the records.
+
+use std::ops::{ControlFlow, Range};
+
+use magnetar_broker_log::managed_ledger::Indexes;
+use magnetar_broker_message::conversion;
+
+use super::Bounds;
+use super::reader::{IndexReader, Read};
+use super::stretch::{READ_BYTES, Stretch};
+use crate::actor::Topic;
+use crate::error::TopicError;
+
+/// The first read is small, because a search mostly ends in its first entry.
+const FIRST_READ_BYTES: usize = 16 << 10;
+
+/// The notes of older entries come from batch headers and may be too low. So many bytes of them are read around the place that
+/// the notes lead to.
+const UNCHECKED_BYTES: u64 = 8 << 20;
+
+/// The index and the timestamp of a record.
+type Found = (u64, i64);
+
+/// The notes that the topic has at hand for one search.
+struct Notes {
+    /// The first index that is read from the log.
+    log_start: u64,
+    /// The first ledger that claims a record of the wanted time or later.
+    ledger: Option<(Stretch, Indexes)>,
+    /// Whether the compacted ledger has such a record, if that is known.
+    is_in_compacted: Option<bool>,
+    /// The notes of messages from this index on are exact.
+    exact_from: u64,
+    /// About how many messages take [`UNCHECKED_BYTES`].
+    unchecked: u64,
+}
+
+impl IndexReader {
+    /// Finds the first record that is of this time or later. Cancel-safe.
+    pub async fn first_since(&mut self, unix_ms: u64) -> Result<Option<Found>, TopicError> {
+        let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
+        let notes = self.topic().look(move |topic| topic.notes(unix_ms)).await?;
+        let mut from = match notes.ledger {
+            Some((stretch, indexes)) if indexes.is_stamped => {
+                stretch.search(|stamp| stamp.time_max_ms >= Some(unix_ms)).await?.index
+            }
+            Some((_, indexes)) => indexes.first,
+            None => end,
+        };
+        if from.saturating_sub(notes.unchecked) < notes.exact_from {
+            from = from.saturating_sub(notes.unchecked);
+        }
+        let has_compacted = notes.is_in_compacted.unwrap_or(from <= notes.log_start);
+        let compacted = start..if has_compacted { notes.log_start } else { start };
+        let mut found = None;
+        for range in [compacted, from.max(notes.log_start).max(start)..end] {
+            let first = |(index, time)| {
+                found = Some((index, time)).filter(|_| time >= unix_ms.cast_signed());
+                if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            };
+            self.scan(range, first).await?;
+            if found.is_some() {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Finds the first of the records with the latest time. Cancel-safe.
+    pub async fn latest(&mut self) -> Result<Option<Found>, TopicError> {
+        let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
+        let noted = self.topic().look(|topic| Ok((topic.time_max_ms(), topic.notes(0)?)));
+        let (time_max_ms, notes) = noted.await?;
+        let mut found = self.first_since(time_max_ms).await?;
+        let rest = match found {
+            Some((index, _)) if index < notes.exact_from => {
+                index..end.min(index.saturating_add(notes.unchecked))
+            }
+            Some(_) => return Ok(found),
+            // The record of that time was deleted, or a header has claimed too much.
+            None => start..end,
+        };
+        let later = |(index, time)| {
+            if time > found.map_or(-1, |(_, latest)| latest) {
+                found = Some((index, time));
+            }
+            ControlFlow::Continue(())
+        };
+        self.scan(rest, later).await?;
+        Ok(found)
+    }
+
+    /// Visits the records from the start of the range on, to the end of the entry in which the range ends.
+    async fn scan(
+        &mut self,
+        range: Range<u64>,
+        mut visit: impl FnMut(Found) -> ControlFlow<()>,
+    ) -> Result<(), TopicError> {
+        let (mut from, mut bytes_max) = (range.start, FIRST_READ_BYTES);
+        while from < range.end {
+            let Read::Entries(entries) = self.read_as(from, bytes_max, false).await? else { break };
+            for entry in entries {
+                let records = conversion::records(&entry).unwrap_or_default();
+                let times = records
+                    .iter()
+                    .map(|record| (entry.index + u64::from(record.offset_delta), record.timestamp));
+                if times.filter(|(index, _)| *index >= range.start).try_for_each(&mut visit).is_break() {
+                    return Ok(());
+                }
+                from = entry.end_index();
+                tokio::task::consume_budget().await;
+            }
+            bytes_max = READ_BYTES;
+        }
+        Ok(())
+    }
+}
+
+impl Topic {
+    /// The latest time that any ledger claims, in ms since 1970.
+    fn time_max_ms(&self) -> u64 {
+        let ledgers = self.base.log.ledgers().iter().filter_map(|(_, info)| Some(info.indexes?.time_max_ms));
+        ledgers
+            .chain(self.compacted().and_then(|compacted| compacted.summary().time_max_ms))
+            .max()
+            .unwrap_or(0)
+    }
+
+    fn notes(&mut self, unix_ms: u64) -> Result<Notes, TopicError> {
+        let (log_start, exact_from) = (self.log_from(0)?, self.index()?.exact_times_from);
+        let ml = self.base.log.stored()?;
+        let indexed = || ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
+        let found = indexed().find(|(_, indexes)| indexes.end > log_start && indexes.time_max_ms >= unix_ms);
+        let messages: u64 = indexed().map(|(_, indexes)| indexes.end - indexes.first).sum();
+        let compacted_max_ms = self.compacted().map(|compacted| compacted.summary().time_max_ms);
+        Ok(Notes {
+            log_start,
+            ledger: found.and_then(|(id, indexes)| Some((Stretch::of(ml, id)?, indexes))),
+            is_in_compacted: compacted_max_ms.map_or(Some(false), |max| max.map(|max| max >= unix_ms)),
+            exact_from,
+            unchecked: (messages.saturating_mul(UNCHECKED_BYTES) / ml.size_bytes().max(1)).max(1),
+        })
+    }
+}

@@ -1,0 +1,170 @@
+//! The confirmed entries of one ledger, read by index beside the topic's task.
+
+use bytes::Bytes;
+use magnetar_broker_log::managed_ledger::{Indexes, LedgerList, ManagedLedger, MlReader};
+use magnetar_broker_message::Entry;
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::pulsar::stamp::Stamp;
+
+use crate::error::TopicError;
+
+/// Read at a time.
+pub(super) const READ_ENTRIES: usize = 4_000;
+pub(super) const READ_BYTES: usize = 1 << 20;
+
+/// An entry, and the index of its first message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Point {
+    pub(super) position: Position,
+    pub(super) index: u64,
+}
+
+impl Point {
+    /// What follows an entry in its ledger.
+    pub(super) fn after(entry: &Entry) -> Point {
+        Point {
+            position: Position { entry_id: entry.position.entry_id.next(), ..entry.position },
+            index: entry.end_index(),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Stretch {
+    pub(super) id: LedgerId,
+    /// At least one.
+    entries: u64,
+    reader: MlReader,
+}
+
+impl Stretch {
+    /// `None`: the ledger has no confirmed entry.
+    pub(super) fn of(ml: &ManagedLedger, id: LedgerId) -> Option<Stretch> {
+        Stretch::within(ml.ledgers(), ml.reader(), id)
+    }
+
+    /// The same, over a picture of the log. The index has its own start, so a stretch also reads expired entries.
+    pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<Stretch> {
+        let entries = list.confirmed_count(id);
+        (entries > 0).then(|| Stretch { id, entries, reader: reader.with_expired() })
+    }
+
+    /// The newest ledger that begins at or before an index.
+    pub(super) fn at(ml: &ManagedLedger, index: u64) -> Option<(Stretch, Indexes)> {
+        let mut indexed = ml.ledgers().iter().rev().filter_map(|(id, info)| Some((id, info.indexes?)));
+        let (id, indexes) = indexed.find(|(_, indexes)| indexes.first <= index)?;
+        Some((Stretch::of(ml, id)?, indexes))
+    }
+
+    pub(super) fn position(&self, entry: u64) -> Position {
+        Position::new(self.id, EntryId(entry))
+    }
+
+    pub(super) fn last(&self) -> Position {
+        self.position(self.entries - 1)
+    }
+
+    /// One entry at least, as stored.
+    pub(super) async fn read_stored(
+        &self,
+        from: Position,
+        entries_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<(Position, Bytes)>, TopicError> {
+        let read = self.reader.read(from, entries_max, bytes_max, self.last()).await;
+        let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
+        match read.first() {
+            Some((first, _)) if *first == from => Ok(read),
+            _ => Err(TopicError::Persistence(format!("entry {from} was deleted meanwhile"))),
+        }
+    }
+
+    /// One entry at least, each with its index.
+    pub(super) async fn read(
+        &self,
+        mut from: Point,
+        entries_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, TopicError> {
+        let stored = self.read_stored(from.position, entries_max, bytes_max).await?;
+        let numbered = |(position, stored)| {
+            let entry = Entry { index: from.index, ..parse(position, stored) };
+            from = Point::after(&entry);
+            entry
+        };
+        Ok(stored.into_iter().map(numbered).collect())
+    }
+
+    /// An entry's first index and its stamp. `None`: we have not stamped it.
+    pub(super) async fn stamp(&self, position: Position) -> Result<Option<(u64, Stamp)>, TopicError> {
+        let (_, stored) = self.read_stored(position, 1, 1).await?.swap_remove(0);
+        let (stamp, messages) = (Stamp::of(&stored), parse(position, stored).summary.num_messages);
+        Ok(stamp.and_then(|stamp| Some((stamp.first_index(messages)?, stamp))))
+    }
+
+    /// Of a stamped ledger: the first entry for which `is_reached` holds, as it does for all later ones; or else the last.
+    pub(super) async fn search(&self, is_reached: impl Fn(&Stamp) -> bool) -> Result<Point, TopicError> {
+        let (mut low, mut high) = (0, self.entries - 1);
+        loop {
+            let middle = low + (high - low) / 2;
+            let position = self.position(middle);
+            let unstamped = || TopicError::Persistence(format!("entry {position} has lost its index"));
+            let (index, stamp) = self.stamp(position).await?.ok_or_else(unstamped)?;
+            match is_reached(&stamp) {
+                _ if low == high => return Ok(Point { position, index }),
+                true => high = middle,
+                false => low = middle + 1,
+            }
+        }
+    }
+
+    /// The entry with this index. A ledger that was only counted is read up to there, from `known` on if that lies before.
+    pub(super) async fn find(
+        &self,
+        index: u64,
+        indexes: Indexes,
+        known: Option<Point>,
+    ) -> Result<Point, TopicError> {
+        if indexes.is_stamped {
+            return self.search(|stamp| stamp.index >= Some(index)).await;
+        }
+        let mut at = known.unwrap_or(Point { position: self.position(0), index: indexes.first });
+        loop {
+            for entry in self.read(at, READ_ENTRIES, READ_BYTES).await? {
+                if entry.end_index() > index {
+                    return Ok(at);
+                }
+                at = Point::after(&entry);
+            }
+        }
+    }
+
+    /// Reads from a known point through `last`, and returns the index that follows that entry.
+    pub(super) async fn count_through(&self, mut at: Point, last: Position) -> Result<u64, TopicError> {
+        while at.position <= last {
+            let left = (last.entry_id.0 - at.position.entry_id.0 + 1).min(READ_ENTRIES as u64);
+            at = self.read(at, left as usize, READ_BYTES).await?.last().map_or(at, Point::after);
+        }
+        Ok(at.index)
+    }
+
+    /// Reads all of it. Its first message gets the index 0.
+    pub(super) async fn count(&self) -> Result<Indexes, TopicError> {
+        let (mut at, mut time_max_ms) = (Point { position: self.position(0), index: 0 }, 0);
+        while at.position <= self.last() {
+            for entry in self.read(at, READ_ENTRIES, READ_BYTES).await? {
+                (at, time_max_ms) = (Point::after(&entry), entry.summary.publish_time.max(time_max_ms));
+            }
+        }
+        Ok(Indexes { first: 0, end: at.index, time_max_ms, is_stamped: false })
+    }
+
+    /// What the stamps of its first and last entry say. `None`: we have not stamped it.
+    pub(super) async fn stamped(&self) -> Result<Option<Indexes>, TopicError> {
+        let Some((first, _)) = self.stamp(self.position(0)).await? else { return Ok(None) };
+        Ok(self.stamp(self.last()).await?.and_then(|(_, last)| {
+            Some(Indexes { first, end: last.index? + 1, time_max_ms: last.time_max_ms?, is_stamped: true })
+        }))
+    }
+}

@@ -1,0 +1,92 @@
+//! One topic: its producers, its subscriptions and the log below them, owned by one task.
+//!
+//! Connections, the topic registry and the admin API call it through [`Handle`]. It must never know of sockets, HTTP,
+//! namespaces or how frames look: it answers through [`Client`], and what it may do arrives as values.
+//!
+//! `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` are its rooms: each keeps its state to itself, and the
+//! actor hands it the events that are for it. `base` is what they all stand on.
+//!
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+
+mod actor;
+mod admin;
+mod base;
+mod client;
+mod closing;
+mod compaction;
+mod cut_off;
+mod delivery;
+mod departed;
+pub mod dispatch;
+mod error;
+mod event;
+mod gauges;
+mod handle;
+mod in_process;
+mod index;
+mod log;
+mod mailbox;
+mod opening;
+pub mod policies;
+mod policy_changes;
+mod publishing;
+mod pulsar_codes;
+mod rates;
+mod request;
+mod segment;
+mod snapshot;
+mod stats;
+mod subscription;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod timer;
+pub mod timestamp;
+mod upkeep;
+mod why;
+
+pub use client::{
+    AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, Receipt, TakesRuns,
+};
+pub use compaction::{
+    CURSOR as COMPACTION_CURSOR, CompactionState, CompactionStatus, Summary as CompactionSummary,
+};
+pub use delivery::{Backlog, History, TailBudget};
+pub use departed::Departed;
+pub use error::{Holder, TopicError};
+pub use gauges::Gauges;
+pub use handle::Handle;
+pub use in_process::{InProcess, Told, client_over_channel};
+pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read, SequenceError};
+pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
+pub use publishing::{PUBLISH_COST_BYTES, ProducerNames};
+pub use rates::ResourceGroups;
+pub use request::{
+    AccessMode, Acked, Acks, AddProducer, CloseReason, ConsumerKey, InitialPosition, KeySharedPolicy,
+    LastMessageId, PeekedEntry, ProducerKey, ProducerReady, Publish, SeekTarget, StartPosition, Subscribe,
+    SubscriptionType, Welcome,
+};
+pub use stats::{
+    CompactionStats, ConsumerStats, CursorInternalStats, IndexStats, InternalStats, LedgerInternalStats,
+    PublisherStats, SubscriptionStats, TopicStats,
+};
+pub use subscription::{AckWaiter, Returned, StoreElsewhere, dead_letter_notes, returned};
+pub use timeline::Timeline;
+pub use timer::Timer;
+pub use upkeep::{AtRest, READERS_BACK};
+pub use why::Why;
+
+/// The cursor that holds what is known of producers' sequence ids.
+pub const DEDUPLICATION_CURSOR: &str = publishing::DEDUPLICATION_CURSOR;
+
+/// Whether the entry filter would keep an entry from a subscription with these properties.
+pub fn is_filtered(properties: &std::collections::BTreeMap<String, String>, entry: &PeekedEntry) -> bool {
+    subscription::filters(properties) && subscription::rejects(properties, &entry.headers_and_payload)
+}
+
+/// Whether a cursor of this name is the broker's own, and no subscription.
+pub fn is_internal_cursor(name: &str) -> bool {
+    [compaction::CURSOR, publishing::DEDUPLICATION_CURSOR].contains(&name)
+}

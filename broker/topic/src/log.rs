@@ -1,0 +1,96 @@
+//! Where a topic's entries go: into ledgers, or nowhere.
+
+use std::future::pending;
+
+use bytes::Bytes;
+use magnetar_broker_log::managed_ledger::{AppendRefused, LedgerList, ManagedLedger, MlEvent};
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+
+use super::error::TopicError;
+
+/// Everything is the same with either, but for what needs storage: that asks for [`Self::stored`], and is refused by it.
+pub(super) enum Log {
+    Stored(Box<ManagedLedger>),
+    Nothing(Passing),
+}
+
+/// Of a non-persistent topic. An entry has a place, in a ledger that is none, for as long as it is being delivered.
+pub(super) struct Passing {
+    list: LedgerList,
+    next: EntryId,
+    /// The last entry that was appended, until it is reported.
+    unreported: Option<Position>,
+}
+
+impl Log {
+    pub(super) fn nothing() -> Self {
+        let mut list = LedgerList::default();
+        list.push_open(LedgerId(0));
+        Log::Nothing(Passing { list, next: EntryId::ZERO, unreported: None })
+    }
+
+    pub(super) fn is_stored(&self) -> bool {
+        matches!(self, Log::Stored(_))
+    }
+
+    /// `NotAllowed` for a topic that stores nothing.
+    pub(super) fn stored(&self) -> Result<&ManagedLedger, TopicError> {
+        match self {
+            Log::Stored(ml) => Ok(ml),
+            Log::Nothing(_) => Err(nothing_stored()),
+        }
+    }
+
+    pub(super) fn stored_mut(&mut self) -> Result<&mut ManagedLedger, TopicError> {
+        match self {
+            Log::Stored(ml) => Ok(ml),
+            Log::Nothing(_) => Err(nothing_stored()),
+        }
+    }
+
+    pub(super) fn ledgers(&self) -> &LedgerList {
+        match self {
+            Log::Stored(ml) => ml.ledgers(),
+            Log::Nothing(passing) => &passing.list,
+        }
+    }
+
+    pub(super) fn last_confirmed(&self) -> Option<Position> {
+        self.ledgers().last_confirmed()
+    }
+
+    pub(super) fn append(&mut self, entry: Bytes) -> Result<Position, AppendRefused> {
+        match self {
+            Log::Stored(ml) => ml.append(entry),
+            Log::Nothing(passing) => {
+                let position = Position { ledger_id: LedgerId(0), entry_id: passing.next };
+                passing.next = passing.next.next();
+                passing.unreported = Some(position);
+                Ok(position)
+            }
+        }
+    }
+
+    /// The next event. Cancel-safe.
+    pub(super) async fn next(&mut self) -> MlEvent {
+        match self {
+            Log::Stored(ml) => ml.next().await,
+            Log::Nothing(passing) => {
+                let Some(up_to) = passing.unreported.take() else { return pending().await };
+                passing.list.confirm(up_to);
+                MlEvent::Confirmed { up_to }
+            }
+        }
+    }
+
+    /// Waits until it takes entries.
+    pub(super) async fn make_writable(&mut self) -> Result<(), TopicError> {
+        let Log::Stored(ml) = self else { return Ok(()) };
+        let ready = ml.make_writable().await;
+        ready.map_err(|error| TopicError::NotReady(format!("open a ledger to write to: {error}")))
+    }
+}
+
+fn nothing_stored() -> TopicError {
+    TopicError::NotAllowed("a non-persistent topic stores nothing; use a persistent:// topic for this".into())
+}

@@ -1,0 +1,208 @@
+//! Opening a topic: what it needs, and taking over what earlier owners left.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use futures::future::{join, join3};
+use magnetar_broker_log::cursor::{CursorStore, TakenOver};
+use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
+use magnetar_common::Environment;
+use magnetar_common::metadata::MetadataError;
+use magnetar_common::topic_name::{Domain, TopicName};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::actor::{ENDED, Topic, run};
+use super::base::{Base, Due};
+use super::compaction;
+use super::delivery::{TailBudget, TailCache};
+use super::error::TopicError;
+use super::event::Events;
+use super::gauges::{Label, Meter};
+use super::handle::Handle;
+use super::log::Log;
+use super::mailbox::mailbox;
+use super::publishing::{DEDUPLICATION_CURSOR, ProducerNames, Publishing};
+use super::rates::ResourceGroups;
+use super::request::Name;
+use super::subscription::{StoreElsewhere, Subscriptions, take_over_cursors};
+use super::upkeep::{Ages, Upkeep};
+use crate::dispatch::Limits;
+use crate::policies::{PolicySource, TopicPolicies};
+
+/// What topics of a broker share. Cheap to clone.
+#[derive(Clone)]
+pub struct TopicEnv {
+    pub managed_ledgers: MlEnv,
+    pub config: MlConfig,
+    pub environment: Environment,
+    pub limits: TopicLimits,
+    pub names: Arc<ProducerNames>,
+    /// This broker's name in stats (`ownerBroker`).
+    pub broker: Arc<str>,
+    pub policies: Arc<dyn PolicySource>,
+    /// Of the newest entries of all topics.
+    pub tail_budget: Arc<TailBudget>,
+    /// The same for what subscriptions read from bookies.
+    pub read_budget: Arc<TailBudget>,
+    /// A permit for each topic that may be compacted at the same time.
+    pub compactions: Arc<Semaphore>,
+    /// For what leaves a topic for another one.
+    pub elsewhere: Arc<dyn StoreElsewhere>,
+    pub groups: Arc<ResourceGroups>,
+    /// Told of topics that are unused and may be deleted.
+    pub unused: mpsc::UnboundedSender<Name>,
+}
+
+/// Bounds of one topic's memory.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicLimits {
+    /// Bytes of the newest entries kept for consumers that keep up.
+    pub tail_cache_bytes: usize,
+    /// Bytes read from bookies ahead of what a subscription's consumers have taken.
+    pub read_ahead_bytes: usize,
+    pub dispatch: Limits,
+}
+
+impl Default for TopicLimits {
+    fn default() -> Self {
+        TopicLimits {
+            tail_cache_bytes: 16 * 1024 * 1024,
+            read_ahead_bytes: 4 * 1024 * 1024,
+            dispatch: Limits::default(),
+        }
+    }
+}
+
+/// What a topic is loaded for. Any topic serves all of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Read,
+    /// It has a ledger for its first producer already, if one can be had.
+    Publish,
+    /// Something is due, and no client has come for long: readers that were here are not waited for.
+    Tidy,
+}
+
+/// Opens the topic's managed ledger and cursors (creating the ledger if there is none), and starts its task. A non-persistent
+/// topic has neither.
+///
+/// An earlier owner of the ledger, wherever it is, gets nothing acknowledged any more.
+pub async fn open(env: TopicEnv, name: TopicName, purpose: Purpose) -> Result<Handle, TopicError> {
+    open_if(env, name, purpose, Conditions::NONE).await
+}
+
+/// Does the same as [`open`], but fails with [`TopicError::NotFound`] if one of the conditions does not hold.
+pub async fn open_if(
+    mut env: TopicEnv,
+    name: TopicName,
+    purpose: Purpose,
+    conditions: Conditions,
+) -> Result<Handle, TopicError> {
+    let not_ready = |what: &str, error: &dyn Display| TopicError::NotReady(format!("{what}: {error}"));
+    let (log, policies, cursors) = if name.domain() == Domain::NonPersistent {
+        check_non_persistent(&env, conditions).await?;
+        let policies = env.policies.of(&name).await;
+        let policies = policies.map_err(|error| not_ready("read the policies", &error))?;
+        (Log::nothing(), policies, Vec::new())
+    } else {
+        let ml_name = name.managed_ledger_name();
+        // What is read before anything is taken over. The next ledger's id comes with it.
+        let (policies, found, cursors) = join3(
+            env.policies.of(&name),
+            ManagedLedger::look(&env.managed_ledgers, &ml_name, purpose == Purpose::Publish),
+            CursorStore::list(&env.managed_ledgers, &ml_name),
+        )
+        .await;
+        let policies = policies.map_err(|error| not_ready("read the policies", &error))?;
+        let cursors = cursors.map_err(|error| not_ready("list the cursors", &error))?;
+        let unopened = |error| not_ready("open the managed ledger", &error);
+        let found = found.map_err(unopened)?;
+        // The cursors' ledgers lie where the topic's do.
+        env.config.isolation = policies.isolation.clone();
+        let quorums = env.config.quorums;
+        let mut config = env.config.clone();
+        config.quorums = policies.quorums.unwrap_or(quorums);
+        let taking = take_over_cursors(&env.managed_ledgers, &config, &ml_name, cursors);
+        let opening =
+            ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
+        let (ml, cursors) = join(opening, taking).await;
+        let ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
+        (Log::Stored(Box::new(ml)), policies, cursors?)
+    };
+    let (sender, mailbox) = mailbox();
+    let (events, reported) = Events::new();
+    let base = Base {
+        name: Arc::from(name.as_str()),
+        partition: name.partition().and_then(|n| i32::try_from(n).ok()),
+        cache: TailCache::new(env.limits.tail_cache_bytes, Arc::clone(&env.tail_budget)),
+        policies: TopicPolicies::default(),
+        terminated: log.stored().is_ok_and(|ml| ml.terminated().is_some()),
+        cut_off: None,
+        log,
+        index: None,
+        ages: Ages::default(),
+        events,
+        // An owner before may have come to no end.
+        due: Due { trim: true, ..Due::default() },
+        failed: None,
+        quorums: env.config.quorums,
+        env,
+    };
+    let label = Label::new(base.name.clone());
+    let mut topic = Topic {
+        meter: Meter::new(Arc::clone(&label)),
+        publishing: Publishing::new(&base, mailbox.gate()),
+        subscriptions: Subscriptions::new(&base),
+        compaction: None,
+        counting: Arc::default(),
+        upkeep: Upkeep::new(&base, purpose),
+        loaded_ms: base.now_ms(),
+        base,
+    };
+    topic.meter.set_terminated(topic.base.terminated);
+    topic.set_policies(policies);
+    topic.recover(cursors).await?;
+    Box::pin(topic.recover_index()).await?;
+    Box::pin(topic.base.find_cut_off()).await;
+    topic.write_gauges(None);
+    let handle = Handle::new(label, sender);
+    ENDED.worked();
+    tokio::spawn(run(topic, mailbox, reported));
+    Ok(handle)
+}
+
+/// A non-persistent topic writes no record, so its conditions are checked in a transaction of their own.
+async fn check_non_persistent(env: &TopicEnv, conditions: Conditions) -> Result<(), TopicError> {
+    let checks = [conditions.to_open, conditions.to_create.unwrap_or_default()].concat();
+    if checks.is_empty() {
+        return Ok(());
+    }
+    match env.managed_ledgers.metadata.transact(checks).await {
+        Ok(_) => Ok(()),
+        Err(MetadataError::Conflict { .. }) => Err(TopicError::NotFound),
+        Err(error) => {
+            Err(TopicError::NotReady(format!("check that the topic is not being deleted: {error}")))
+        }
+    }
+}
+
+impl Topic {
+    /// Takes up what the cursors of earlier owners say.
+    async fn recover(&mut self, cursors: Vec<TakenOver>) -> Result<(), TopicError> {
+        for taken in cursors {
+            let name = Name::from(taken.name());
+            let (store, cursor, properties) = taken.restore(self.base.log.ledgers());
+            match &*name {
+                DEDUPLICATION_CURSOR => {
+                    self.publishing.recover_deduplication(store, cursor, &mut self.base).await?;
+                }
+                compaction::CURSOR => self.recover_compaction(store, cursor),
+                _ => {
+                    let stored = (store, cursor, properties);
+                    self.subscriptions.restore(&name, stored, &mut self.base)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

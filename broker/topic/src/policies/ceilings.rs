@@ -1,0 +1,57 @@
+//! Counts that resource groups set above policies: an administrator of a tenant may lower them, and not raise them.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{Rate, TopicPolicies};
+
+/// `None` is 'not limited'.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ceilings {
+    pub namespaces_per_tenant: Option<u32>,
+    pub topics_per_namespace: Option<u32>,
+    producers_per_topic: Option<u32>,
+    consumers_per_topic: Option<u32>,
+    subscriptions_per_topic: Option<u32>,
+    subscribes_per_minute: Option<u32>,
+}
+
+impl Ceilings {
+    /// The lowest that any of these groups' records names.
+    pub fn new<'a>(records: impl Iterator<Item = &'a Value> + Clone) -> Self {
+        let lowest = |name: &str| {
+            let counts = records.clone().filter_map(|record| u32::try_from(record[name].as_u64()?).ok());
+            counts.filter(|count| *count > 0).min()
+        };
+        Ceilings {
+            namespaces_per_tenant: lowest("maxNamespacesPerTenant"),
+            topics_per_namespace: lowest("maxTopicsPerNamespace"),
+            producers_per_topic: lowest("maxProducersPerTopic"),
+            consumers_per_topic: lowest("maxConsumersPerTopic"),
+            subscriptions_per_topic: lowest("maxSubscriptionsPerTopic"),
+            subscribes_per_minute: lowest("subscribesPerConsumerAndMinute"),
+        }
+    }
+
+    /// Lowers what is above them.
+    pub fn cap(&self, mut policies: TopicPolicies) -> TopicPolicies {
+        for (count, ceiling) in [
+            (&mut policies.producers_max, self.producers_per_topic),
+            (&mut policies.consumers_max, self.consumers_per_topic),
+            (&mut policies.subscriptions_max, self.subscriptions_per_topic),
+        ] {
+            *count = count.iter().copied().chain(ceiling).min();
+        }
+        if let Some(ceiling) = self.subscribes_per_minute.map(u64::from) {
+            let Rate { messages, period, .. } = policies.subscribe_rate;
+            // Also the burst: a large count over a long period may all be spent at once.
+            if messages.is_none_or(|own| own > ceiling || own * 60 > ceiling.saturating_mul(period.as_secs()))
+            {
+                policies.subscribe_rate =
+                    Rate { messages: Some(ceiling), bytes: None, period: Duration::from_secs(60) };
+            }
+        }
+        policies
+    }
+}

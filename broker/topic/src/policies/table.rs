@@ -1,0 +1,302 @@
+//! Every policy, a row each: how operators name it, where records keep it, what it may be, and what a topic makes of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::{Quorums, Retention};
+use magnetar_common::topic_name::{Form, TopicName};
+use magnetar_ledger::placement::Isolation;
+use serde_json::{Map, Value};
+
+use super::auto_scale::{AUTO_SCALE, AutoScale};
+use super::cleanup::Cleanup;
+use super::dead_letter::{DEAD_LETTER_POLICY, DeadLetterPolicies};
+use super::entry_filters::ENTRY_FILTERS;
+use super::kind::Kind;
+use super::rate::Rate;
+use super::read::{self, Records};
+use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
+
+/// How one policy is stored and set.
+pub struct Policy {
+    /// Property of the records, of a namespace's and of a topic's alike.
+    pub property: &'static str,
+    pub kind: Kind,
+    /// Last part of its path below a namespace; empty where namespaces do not have it.
+    pub namespace_path: &'static str,
+    /// The same below a topic.
+    pub topic_path: &'static str,
+}
+
+/// Makes [`TopicPolicies`] and [`POLICIES`]. A row is `field: type = how it is read("property")`, and for what the common paths of
+/// the admin API set: `, kind, "path below a namespace", "path below a topic"`. Rows of the second part have no field: other modules read
+/// them from the records.
+macro_rules! policies {
+    (
+        read by topics {
+            $( $(#[$doc:meta])* $field:ident: $type:ty = $read:ident($property:expr)
+                $(, $kind:ident, $namespace:expr, $topic:expr)?; )*
+        }
+        not read by topics {
+            $( $stored:expr, $stored_kind:ident, $stored_namespace:expr, $stored_topic:expr; )*
+        }
+    ) => {
+        /// What holds for one topic. `None` is 'not limited' where the broker has no setting of its own.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct TopicPolicies {
+            $( $(#[$doc])* pub $field: $type, )*
+        }
+
+        impl TopicPolicies {
+            /// Reads Pulsar's record of a namespace, and a topic's own of the same form, which wins policy by policy.
+            pub fn new(namespace: &Map<String, Value>, topic: &Map<String, Value>) -> Self {
+                let records = Records { namespace, topic };
+                TopicPolicies { $( $field: read::$read(&records, $property), )* }
+            }
+        }
+
+        pub const POLICIES: &[Policy] = &[
+            $( $( Policy { property: $property, kind: Kind::$kind, namespace_path: $namespace, topic_path: $topic }, )? )*
+            $( Policy {
+                property: $stored,
+                kind: Kind::$stored_kind,
+                namespace_path: $stored_namespace,
+                topic_path: $stored_topic,
+            }, )*
+        ];
+    };
+}
+
+policies! {
+    read by topics {
+        retention: Retention = retention("retention_policies"), Retention, "retention", "retention";
+        /// An entry published longer ago is acknowledged for every subscription, and never delivered.
+        message_ttl: Option<Duration> = seconds("message_ttl_in_seconds"), Count, "messageTTL", "messageTTL";
+        storage_quota: Option<StorageQuota> = storage_quota("backlog_quota_map");
+        age_quota: Option<AgeQuota> = age_quota("backlog_quota_map");
+        deduplication: bool = flag("deduplicationEnabled"), Flag, "deduplication", "deduplicationEnabled";
+        /// The longest time until what producers have sent is known without reading it again. Unset: the broker's.
+        deduplication_snapshot: Option<Duration> = seconds("deduplicationSnapshotIntervalSeconds"),
+            Count, "deduplicationSnapshotInterval", "deduplicationSnapshotInterval";
+        producers_max: Option<u32> = limit("max_producers_per_topic"), Count, "maxProducersPerTopic", "maxProducers";
+        consumers_max: Option<u32> = limit("max_consumers_per_topic"), Count, "maxConsumersPerTopic", "maxConsumers";
+        consumers_per_subscription_max: Option<u32> = limit("max_consumers_per_subscription"),
+            Count, "maxConsumersPerSubscription", "maxConsumersPerSubscription";
+        subscriptions_max: Option<u32> = limit("max_subscriptions_per_topic"),
+            Count, "maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic";
+        /// Unset: the broker's limit. `u32::MAX`: none.
+        unacked_per_consumer: Option<u32> = limit_or_none("max_unacked_messages_per_consumer"),
+            Count, "maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer";
+        /// Unset: the broker's limit. `u32::MAX`: none.
+        unacked_per_subscription: Option<u32> = limit_or_none("max_unacked_messages_per_subscription"),
+            Count, "maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription";
+        /// Names of the subscription types that may be used; empty: all.
+        subscription_types: Vec<String> = names("subscription_types_enabled"),
+            List, "subscriptionTypesEnabled", "subscriptionTypesEnabled";
+        /// Delivery times that producers set are honoured.
+        delayed_delivery: bool = is_active("delayed_delivery_policies"), Object, "delayedDelivery", "delayedDelivery";
+        /// Messages that are to be delivered later than this after they came are refused.
+        delay_max: Option<Duration> = delay_max("delayed_delivery_policies");
+        /// A producer that does not encrypt is refused.
+        encryption_required: bool = flag("encryption_required"), Flag, "encryptionRequired", "";
+        /// Bytes published since the last compaction at which the next one begins.
+        compaction_threshold: Option<u64> = limit("compaction_threshold"),
+            Count, "compactionThreshold", "compactionThreshold";
+        /// After how many redeliveries a message is put aside.
+        dead_letters: DeadLetterPolicies = dead_letters(DEAD_LETTER_POLICY),
+            DeadLetters, "deadLetterPolicy", "deadLetterPolicy";
+        /// Subscriptions get only what their own properties ask for.
+        filter_by_properties: bool = filters_by_properties(ENTRY_FILTERS), EntryFilters, ENTRY_FILTERS, ENTRY_FILTERS;
+        /// Of all producers together.
+        publish_rate: Rate = publish_rate("publishMaxMessageRate"), Rate, "publishRate", "publishRate";
+        /// Of all subscriptions together.
+        dispatch_rate: Rate = dispatch_rate("topicDispatchRate"), Rate, "dispatchRate", "dispatchRate";
+        /// Of each subscription.
+        subscription_dispatch_rate: Rate = dispatch_rate("subscriptionDispatchRate"),
+            Rate, "subscriptionDispatchRate", "subscriptionDispatchRate";
+        /// Of each consumer, known by its name and its address.
+        subscribe_rate: Rate = subscribe_rate("clusterSubscribeRate"), Rate, "subscribeRate", "subscribeRate";
+        /// Larger messages are refused.
+        message_bytes_max: Option<usize> = limit("max_message_size"), Count, "", "maxMessageSize";
+        /// Unset: the broker's.
+        quorums: Option<Quorums> = quorums_of("persistence"), Persistence, "persistence", "persistence";
+        /// Whether a first consumer creates its subscription. Unset: as the broker says.
+        creates_subscriptions: Option<bool> = creates_subscriptions("autoSubscriptionCreationOverride"),
+            Object, "autoSubscriptionCreation", "autoSubscriptionCreation";
+        /// When a topic without clients is deleted; `None`: never.
+        inactive: Option<Inactive> = inactive("inactive_topic_policies"),
+            Inactive, "inactiveTopicPolicies", "inactiveTopicPolicies";
+        /// A subscription without consumers is deleted after this time.
+        subscription_expiry: Option<Duration> = minutes("subscription_expiration_time_minutes"),
+            Count, "subscriptionExpirationTime", "";
+        /// When the segments of a scalable topic are split and merged. Unset: [`AutoScale::default`].
+        auto_scale: Option<Arc<AutoScale>> = auto_scale(AUTO_SCALE), AutoScale, AUTO_SCALE, "autoScalePolicy";
+        /// Which bookies new ledgers may lie on. In a record of its own.
+        isolation: Isolation = in_another_record("");
+        /// Those of its cluster, its tenant and its namespace. In records of their own.
+        resource_groups: Vec<ResourceGroup> = in_another_record("");
+    }
+
+    not read by topics {
+        "replication_clusters", Clusters, "replication", "replication";
+        "allowed_clusters", List, "allowedClusters", "";
+        "autoTopicCreationOverride", Object, "autoTopicCreation", "";
+        "max_topics_per_namespace", Count, "maxTopicsPerNamespace", "";
+        "schema_compatibility_strategy", Text, "schemaCompatibilityStrategy", "schemaCompatibilityStrategy";
+        "schema_auto_update_compatibility_strategy", Text, "schemaAutoUpdateCompatibilityStrategy", "";
+        "is_allow_auto_update_schema", Flag, "isAllowAutoUpdateSchema", "";
+        "schema_validation_enforced", Flag, "schemaValidationEnforced", "schemaValidationEnforced";
+        "dispatcherPauseOnAckStatePersistentEnabled", Switch,
+            "dispatcherPauseOnAckStatePersistent", "dispatcherPauseOnAckStatePersistent";
+        "subscription_auth_mode", Text, "subscriptionAuthMode", "";
+        "properties", Object, "properties", "";
+    }
+}
+
+impl TopicPolicies {
+    /// What of them holds for a name. A segment cannot tell whether its topic or a subscription is unused: their consumers may be
+    /// reading its parent.
+    pub fn of(self, topic: &TopicName) -> Self {
+        match topic.form() {
+            Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
+            Form::Regular | Form::Scalable => self,
+        }
+    }
+}
+
+impl Default for TopicPolicies {
+    fn default() -> Self {
+        TopicPolicies::new(&Map::new(), &Map::new())
+    }
+}
+
+impl TopicPolicies {
+    /// The age at which entries are acknowledged for subscriptions that have not: they expire, or are evicted.
+    pub fn expiry(&self) -> Option<Duration> {
+        let evicted =
+            self.age_quota.filter(|quota| quota.action == QuotaAction::Evict).map(|quota| quota.age);
+        self.message_ttl.into_iter().chain(evicted).min()
+    }
+
+    /// The rules that Kafka's `cleanup.policy` adds.
+    pub fn cleanup(&self) -> Cleanup {
+        self.dead_letters.cleanup
+    }
+
+    /// Whether the topic compacts itself.
+    pub fn compacts(&self) -> bool {
+        self.compaction_threshold.is_some() || self.cleanup().compaction.is_some()
+    }
+
+    /// The retention, if it sets a limit at which single entries expire. Without a retention, consumed entries go with their
+    /// ledger.
+    pub fn retention_limits(&self) -> Option<Retention> {
+        let Retention { time, size_bytes } = self.retention;
+        let keeps_nothing = time == Some(Duration::ZERO) || size_bytes == Some(0);
+        (!keeps_nothing && (time.is_some() || size_bytes.is_some())).then_some(self.retention)
+    }
+
+    /// The shortest time after which an entry of the backlog may ask for something to be done.
+    pub fn shortest_age(&self) -> Option<Duration> {
+        [self.message_ttl, self.age_quota.map(|quota| quota.age)].into_iter().flatten().min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::values::Keeps;
+    use super::*;
+
+    fn object(value: Value) -> Map<String, Value> {
+        value.as_object().cloned().expect("an object")
+    }
+
+    #[test]
+    fn a_topic_that_nobody_uses_goes_as_its_policies_say_or_if_nobody_misses_it() {
+        let none = Map::new();
+        let inactive = |namespace: Value, topic: &Map<String, Value>| {
+            TopicPolicies::new(&object(namespace), topic).inactive
+        };
+        assert_eq!(inactive(json!({}), &none), Some(Inactive::DEFAULT));
+        let by_hand = json!({"autoTopicCreationOverride": {"allowAutoTopicCreation": false}});
+        assert_eq!(inactive(by_hand, &none), None, "it would not come back");
+        let rule = |is_on: bool, mode: &str| {
+            json!({"inactive_topic_policies": {
+                "deleteWhileInactive": is_on, "maxInactiveDurationSeconds": 5, "inactiveTopicDeleteMode": mode,
+            }})
+        };
+        let after = Duration::from_secs(5);
+        let expected = Some(Inactive { after, keeps: Keeps::Backlogs });
+        assert_eq!(inactive(rule(true, "delete_when_subscriptions_caught_up"), &none), expected);
+        assert_eq!(inactive(rule(false, "delete_when_no_subscriptions"), &none), None);
+        let later = json!({"inactive_topic_policies": {"maxInactiveDurationSeconds": 5}});
+        assert_eq!(
+            inactive(later, &none),
+            Some(Inactive { after, ..Inactive::DEFAULT }),
+            "a longer time deletes no more"
+        );
+        let own = object(rule(true, "delete_when_no_subscriptions"));
+        assert_eq!(inactive(json!({}), &own), Some(Inactive { after, keeps: Keeps::Subscriptions }));
+    }
+
+    #[test]
+    fn pulsars_record_is_understood_and_the_topics_own_policies_win() {
+        let namespace = object(json!({
+            "retention_policies": {"retentionTimeInMinutes": 10, "retentionSizeInMB": -1},
+            "message_ttl_in_seconds": 30,
+            "backlog_quota_map": {
+                "destination_storage": {"limitSize": 1000, "limitTime": -1, "policy": "producer_exception"},
+                "message_age": {"limitSize": -1, "limitTime": 60, "policy": "consumer_backlog_eviction"},
+            },
+            "max_producers_per_topic": 0,
+            "max_unacked_messages_per_consumer": 0,
+            "deduplicationEnabled": true,
+        }));
+        let topic = object(json!({
+            "message_ttl_in_seconds": 5,
+            "max_consumers_per_topic": 2,
+            "backlog_quota_map": {"destination_storage": {"limit": 7, "policy": "producer_request_hold"}},
+        }));
+        let expected = TopicPolicies {
+            retention: Retention { time: Some(Duration::from_secs(600)), size_bytes: None },
+            message_ttl: Some(Duration::from_secs(5)),
+            storage_quota: Some(StorageQuota { bytes: 7, action: QuotaAction::HoldProducers }),
+            age_quota: Some(AgeQuota { age: Duration::from_secs(60), action: QuotaAction::Evict }),
+            deduplication: true,
+            consumers_max: Some(2),
+            unacked_per_consumer: Some(u32::MAX),
+            // It has policies of its own.
+            inactive: None,
+            ..TopicPolicies::default()
+        };
+        assert_eq!(TopicPolicies::new(&namespace, &topic), expected);
+        assert_eq!(expected.shortest_age(), Some(Duration::from_secs(5)));
+        assert_eq!(expected.expiry(), Some(Duration::from_secs(5)));
+    }
+
+    /// A quota like this was stored, shown, and without effect.
+    #[test]
+    fn numbers_may_stand_in_quotes() {
+        let policies = |number: fn(i64) -> Value| {
+            let namespace = json!({
+                "retention_policies": {"retentionTimeInMinutes": number(10), "retentionSizeInMB": number(-1)},
+                "backlog_quota_map": {
+                    "destination_storage": {"limit": number(10240), "policy": "producer_request_hold"},
+                    "message_age": {"limitTime": number(60), "policy": "producer_exception"},
+                },
+                "delayed_delivery_policies": {"active": true, "maxDeliveryDelayInMillis": number(5)},
+                "persistence": {
+                    "bookkeeperEnsemble": number(3), "bookkeeperWriteQuorum": number(2), "bookkeeperAckQuorum": number(2)
+                },
+            });
+            TopicPolicies::new(&object(namespace), &Map::new())
+        };
+        let expected = policies(|number| json!(number));
+        assert!(
+            expected.storage_quota.is_some() && expected.quorums.is_some() && expected.delay_max.is_some()
+        );
+        assert_eq!(policies(|number| json!(number.to_string())), expected);
+    }
+}

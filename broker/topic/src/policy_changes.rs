@@ -1,0 +1,88 @@
+//! Policies take effect, when a topic is opened and whenever they change.
+
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::Retention;
+
+use super::actor::Topic;
+use super::log::Log;
+use crate::policies::{DeadLetterPolicies, Rate, TopicPolicies};
+
+impl Topic {
+    /// Acts on these policies from now on.
+    pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
+        let base = &mut self.base;
+        let policies =
+            if base.log.is_stored() { with_timely_snapshots(policies) } else { of_passing(policies) };
+        if base.policies == policies {
+            return;
+        }
+        let quorums = policies.quorums.unwrap_or(base.quorums);
+        if let Log::Stored(ml) = &mut base.log {
+            ml.set_retention(policies.retention);
+            ml.set_isolation(policies.isolation.clone());
+            ml.set_quorums(quorums);
+        }
+        // Of cursors that are made from now on; the others go on as they began until the topic is loaded again.
+        base.env.config.quorums = quorums;
+        base.env.config.isolation = policies.isolation.clone();
+        let other_dead_letters = base.policies.dead_letters != policies.dead_letters;
+        base.policies = policies;
+        base.due.trim = true;
+        self.set_rates();
+        if let Some(deduplication) = self.publishing.deduplication_mut() {
+            deduplication.set_snapshot_after(self.base.policies.deduplication_snapshot);
+        }
+        self.subscriptions.set_policies(&self.base, other_dead_letters);
+        self.upkeep.on_policies(&self.base);
+        self.publishing.retry_deferred(&mut self.base);
+    }
+
+    /// Holds publishing and delivery to the policies' rates.
+    pub(super) fn set_rates(&mut self) {
+        let policies = &self.base.policies;
+        let groups: Vec<_> =
+            policies.resource_groups.iter().map(|group| self.base.env.groups.join(group)).collect();
+        self.publishing
+            .set_rate(policies.publish_rate, groups.iter().map(|group| group.publishing.clone()).collect());
+        // What is held back where nothing is stored would be lost.
+        let delivering =
+            groups.into_iter().filter(|_| self.base.log.is_stored()).map(|group| group.delivering);
+        self.subscriptions.set_rate(policies.dispatch_rate, delivering.collect());
+    }
+}
+
+/// Deduplication holds entries until its next snapshot, which must not keep them beyond a short retention.
+fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
+    const HELD_MAX: Duration = Duration::from_secs(20);
+    const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
+    let interval = policies.deduplication_snapshot.unwrap_or(DEFAULT_INTERVAL);
+    let is_short =
+        |limits: Retention| limits.size_bytes.is_some() || limits.time.is_some_and(|time| time < interval);
+    if policies.retention_limits().is_some_and(is_short) || policies.cleanup().compaction.is_some() {
+        policies.deduplication_snapshot = Some(interval.min(HELD_MAX));
+    }
+    policies
+}
+
+/// Those that mean something for a topic that stores nothing.
+fn of_passing(policies: TopicPolicies) -> TopicPolicies {
+    TopicPolicies {
+        retention: Retention::NONE,
+        message_ttl: None,
+        storage_quota: None,
+        age_quota: None,
+        deduplication: false,
+        delayed_delivery: false,
+        compaction_threshold: None,
+        dead_letters: DeadLetterPolicies::default(),
+        filter_by_properties: false,
+        dispatch_rate: Rate::default(),
+        subscription_dispatch_rate: Rate::default(),
+        subscribe_rate: Rate::default(),
+        delay_max: None,
+        inactive: None,
+        subscription_expiry: None,
+        ..policies
+    }
+}

@@ -1,0 +1,400 @@
+//! Entries on their way to the ledger, and the receipts for them.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_broker_log::managed_ledger::{AppendRefused, Refusal};
+use magnetar_broker_message::entry::with_checksum;
+use magnetar_broker_message::{Entry, Format, conversion};
+use magnetar_common::budget::Ticket;
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::kafka::batch::Header;
+use magnetar_proto::pulsar::message::{Summary, summarize_entry};
+
+use super::Publishing;
+use super::identity::Identity;
+use super::interruption::Interruption;
+use super::sequences::{Sending, Verdict};
+use crate::base::Base;
+use crate::client::{Client, Receipt};
+use crate::error::TopicError;
+use crate::log::Log;
+use crate::mailbox::Reply;
+use crate::request::{ProducerKey, Publish};
+use crate::upkeep::millis;
+
+/// Where clients are told that a message lies which is nowhere.
+const NOWHERE: Position = Position::new(LedgerId(0), EntryId(0));
+
+/// An entry appended and not durable yet.
+pub(super) struct InFlight {
+    position: Position,
+    producer: ProducerKey,
+    serial: u64,
+    client: Arc<dyn Client>,
+    sequence_id: u64,
+    highest_sequence_id: Option<u64>,
+    format: Format,
+    bytes: Bytes,
+    index: Option<u64>,
+    summary: Summary,
+    kind: Kind,
+    /// Gives the bytes back to the publish budget when the receipt is out.
+    _ticket: Ticket,
+}
+
+/// What a message takes beside its bytes until its receipt is out.
+pub const PUBLISH_COST_BYTES: usize = size_of::<InFlight>() + size_of::<Publish>();
+
+/// What is in flight.
+enum Kind {
+    /// An entry, with its identity if deduplication counts it.
+    Entry(Option<Identity>),
+    /// It repeats an earlier one: nothing was appended, and its receipt follows that of what is at its position.
+    Repeated,
+}
+
+/// When a message came.
+#[derive(PartialEq, Eq)]
+enum Sent {
+    Now,
+    /// The ledger could not take it at once.
+    Before,
+}
+
+/// What a topic keeps of messages that come faster than its policies let them, before connections are read no further: more than
+/// a client sends ahead, so that other topics of the same connection do not wait.
+const AHEAD_BYTES_MAX: usize = 2 << 20;
+
+impl Publishing {
+    pub(crate) fn publish(&mut self, publish: Publish, base: &mut Base) {
+        if self.deferred.is_empty() {
+            self.waits_for_rate = !self.may_publish(base.now());
+            if !self.waits_for_rate {
+                return self.append(publish, Sent::Now, base);
+            }
+        }
+        if self.producers.get(publish.key).is_some_and(|producer| producer.closing.is_none()) {
+            self.deferred_bytes += cost(&publish);
+            self.deferred.push_back(publish);
+            self.keep_gate();
+        }
+    }
+
+    /// Connections wait while this topic has more than it can soon store at its rate, or much of what all topics may have.
+    pub(super) fn keep_gate(&self) {
+        let is_ahead = |last: &Publish| self.deferred_bytes > AHEAD_BYTES_MAX || last.ticket.is_of_scarce();
+        self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
+    }
+
+    fn may_publish(&self, now: Duration) -> bool {
+        !self.throttle.is_limited() || !self.throttle.allows(now).is_spent()
+    }
+
+    /// Appends what the log, or a rate, did not take before, in order.
+    pub(crate) fn retry_deferred(&mut self, base: &mut Base) {
+        if self.deferred.is_empty() {
+            return;
+        }
+        self.waits_for_rate = !self.may_publish(base.now());
+        if self.waits_for_rate {
+            return;
+        }
+        let waiting = std::mem::take(&mut self.deferred);
+        let closing = |key: &ProducerKey| self.producers.get(*key).is_some_and(|p| p.closing.is_some());
+        let closing: HashSet<_> = waiting.iter().map(|publish| publish.key).filter(closing).collect();
+        for publish in waiting {
+            if self.deferred.is_empty() {
+                self.waits_for_rate = !self.may_publish(base.now());
+            }
+            match self.deferred.is_empty() && !self.waits_for_rate {
+                true => self.append(publish, Sent::Before, base),
+                false => self.deferred.push_back(publish),
+            }
+        }
+        // A producer that was interrupted meanwhile may come back under the same key.
+        self.deferred.retain(|publish| self.producers.get(publish.key).is_some());
+        self.deferred_bytes = self.deferred.iter().map(cost).sum();
+        self.keep_gate();
+        closing.into_iter().for_each(|key| self.finish_closing(key, base));
+    }
+
+    /// Appends what one producer sent, whatever the rate.
+    fn append_deferred_of(&mut self, key: ProducerKey, base: &mut Base) {
+        let (own, others): (VecDeque<_>, VecDeque<_>) =
+            std::mem::take(&mut self.deferred).into_iter().partition(|publish| publish.key == key);
+        own.into_iter().for_each(|publish| self.append(publish, Sent::Before, base));
+        self.deferred = others;
+        self.deferred_bytes = self.deferred.iter().map(cost).sum();
+        self.keep_gate();
+    }
+
+    /// There is no ledger for what was sent, nor will there be soon. Producers come back, and send it again once there is one.
+    pub(crate) fn give_up_deferred(&mut self) {
+        if !self.deferred.is_empty() {
+            self.deferred.clear();
+            self.deferred_bytes = 0;
+            self.keep_gate();
+            self.send_away(&TopicError::NotReady("no ledger can be opened to write to".into()));
+            self.producer_left = true;
+        }
+    }
+
+    fn append(&mut self, mut publish: Publish, sent: Sent, base: &mut Base) {
+        let Some(producer) = self.producers.get_mut(publish.key) else { return };
+        // What a producer sent after it closed does not count; what came before does.
+        if (sent == Sent::Now && producer.closing.is_some()) || producer.interruption.is_some() {
+            return;
+        }
+        let Checked { summary, batch, repeats } = match check(&publish, base) {
+            Ok(checked) => checked,
+            // The producer of a sealed segment keeps it, until it closes or is sent away.
+            Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
+            Err(error) => {
+                let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
+                if self.deduplication.is_some() && publish.format == Format::Pulsar {
+                    return self.interrupt(publish.key, Interruption::Refused { sequence_id: last, error });
+                }
+                return producer.client.refuse(publish.key.producer_id, last, &error);
+            }
+        };
+        let send =
+            Sending { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
+        let verdict = match &self.deduplication {
+            _ if repeats.is_some() => Verdict::Duplicate,
+            Some(known) => known.sequences.judge(&send, &publish.headers_and_payload, &summary),
+            None => Verdict::Store(publish.headers_and_payload.clone(), None),
+        };
+        let (position, index, kind) = match verdict {
+            Verdict::Duplicate => match self.in_flight.back() {
+                Some(last) => (last.position, repeats, Kind::Repeated),
+                None => return producer.client.receipt(repeated(&publish, repeats)),
+            },
+            Verdict::Store(entry, identity) => match store(&entry, &summary, batch.as_ref(), base) {
+                Ok((position, index)) => {
+                    if let Some((known, identity)) = self.deduplication.as_mut().zip(identity.as_ref()) {
+                        known.sequences.push(identity, base.now_ms());
+                    }
+                    publish.headers_and_payload = entry;
+                    (position, index, Kind::Entry(identity))
+                }
+                Err(AppendRefused { reason: Refusal::QueueFull, .. }) => {
+                    return self.deferred.push_back(publish);
+                }
+                // The last one was closed because it had been consumed and left alone.
+                Err(AppendRefused { reason: Refusal::NotWritable, .. }) => {
+                    if let Ok(ml) = base.log.stored_mut() {
+                        ml.start_writing();
+                    }
+                    return self.deferred.push_back(publish);
+                }
+                Err(refused) => return base.fail(&refused.to_string()),
+            },
+        };
+        let (messages, size) = (u64::from(summary.num_messages), publish.headers_and_payload.len());
+        if self.throttle.is_limited() {
+            self.throttle.spend(messages, size as u64, base.now());
+        }
+        producer.incoming.add(messages, size);
+        if publish.is_chunk {
+            producer.chunks.add(1, size);
+            self.chunks_published = true;
+        }
+        producer.in_flight += 1;
+        self.in_flight.push_back(InFlight {
+            position,
+            producer: publish.key,
+            serial: producer.serial,
+            client: Arc::clone(&producer.client),
+            sequence_id: publish.sequence_id,
+            highest_sequence_id: publish.highest_sequence_id,
+            format: publish.format,
+            bytes: publish.headers_and_payload,
+            index,
+            summary,
+            kind,
+            _ticket: publish.ticket,
+        });
+    }
+
+    /// Everything up to `up_to` is durable: receipts go out, and consumers may have it.
+    pub(crate) fn on_confirmed(&mut self, up_to: Position, base: &mut Base) {
+        let (now, now_ms) = (base.now(), base.now_ms());
+        while self.in_flight.front().is_some_and(|entry| entry.position <= up_to) {
+            let Some(entry) = self.in_flight.pop_front() else { break };
+            entry.receipt(base.log.is_stored());
+            let counted = match entry.kind {
+                Kind::Entry(counted) => counted,
+                Kind::Repeated => {
+                    self.settle(entry.producer, entry.serial, base);
+                    continue;
+                }
+            };
+            if let Some(known) = &mut self.deduplication {
+                known.confirm(counted.as_ref(), now);
+            }
+            if let Some((first, index)) = entry.index.zip(base.index.as_mut()) {
+                index.confirm(first, entry.summary.num_messages);
+            }
+            self.incoming.add(u64::from(entry.summary.num_messages), entry.bytes.len());
+            self.entries_added += 1;
+            self.last_publish_ms = now_ms;
+            base.cache.push(Entry {
+                position: entry.position,
+                format: entry.format,
+                bytes: if entry.format == Format::Pulsar { with_checksum(entry.bytes) } else { entry.bytes },
+                index: entry.index.unwrap_or(0),
+                summary: Arc::new(entry.summary),
+                stored_ms: now_ms,
+            });
+            self.settle(entry.producer, entry.serial, base);
+        }
+        if let Some(known) = &mut self.deduplication {
+            known.confirmed(up_to);
+        }
+    }
+
+    fn settle(&mut self, key: ProducerKey, serial: u64, base: &Base) {
+        let Some(producer) = self.producers.get_mut(key).filter(|p| p.serial == serial) else { return };
+        producer.in_flight = producer.in_flight.saturating_sub(1);
+        if producer.interruption.is_some() {
+            self.finish_interruption(key);
+        } else if producer.closing.is_some() {
+            self.finish_closing(key, base);
+        }
+    }
+
+    /// Nothing that was sent is left to be stored.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.in_flight.is_empty() && self.deferred.is_empty()
+    }
+
+    /// Answers when everything the producer sent is durable.
+    pub(crate) fn close_producer(&mut self, key: ProducerKey, reply: Reply<()>, base: &mut Base) {
+        if let Some(producer) = self.producers.get_mut(key) {
+            producer.closing = Some(reply);
+            // Where nothing is stored, what waits for its rate would be lost.
+            if !base.log.is_stored() {
+                self.append_deferred_of(key, base);
+            }
+            return self.finish_closing(key, base);
+        }
+        // One that waits for its turn.
+        self.producer_left |= self.producers.remove(key).is_some();
+        // The caller is gone if the connection ended meanwhile.
+        let _ = reply.send(Ok(()));
+    }
+
+    /// Answers a producer that closes once nothing of what it sent is left.
+    fn finish_closing(&mut self, key: ProducerKey, base: &Base) {
+        // A topic that failed does not know what of it is stored.
+        if base.failed.is_some() {
+            return;
+        }
+        let Some(producer) = self.producers.get_mut(key).filter(|producer| producer.in_flight == 0) else {
+            return;
+        };
+        if self.deferred.iter().any(|publish| publish.key == key) {
+            return;
+        }
+        if let Some(reply) = producer.closing.take() {
+            self.producers.remove(key);
+            self.producer_left = true;
+            // The caller is gone if the connection ended meanwhile.
+            let _ = reply.send(Ok(()));
+        }
+    }
+}
+
+/// Gives its position, and its index if the topic has one.
+fn store(
+    entry: &Bytes,
+    summary: &Summary,
+    batch: Option<&Header>,
+    base: &mut Base,
+) -> Result<(Position, Option<u64>), AppendRefused> {
+    match (&mut base.index, &mut base.log) {
+        (Some(index), Log::Stored(ml)) => {
+            let appended = index.append(ml, entry, summary, batch, base.env.environment.clock.unix_ms());
+            appended.map(|(position, first)| (position, Some(first)))
+        }
+        (_, log) => log.append(entry.clone()).map(|position| (position, None)),
+    }
+}
+
+/// What a message says of itself.
+struct Checked {
+    summary: Summary,
+    /// It is Kafka's.
+    batch: Option<Header>,
+    /// The first index of the batch that it repeats.
+    repeats: Option<u64>,
+}
+
+/// Whether it may be published.
+fn check(publish: &Publish, base: &Base) -> Result<Checked, TopicError> {
+    if base.terminated {
+        return Err(TopicError::Terminated);
+    }
+    if publish.format == Format::Kafka {
+        let index =
+            base.index.as_ref().ok_or_else(|| TopicError::NotReady("the topic has no index".into()))?;
+        let header = Header::read(&publish.headers_and_payload)
+            .map_err(|error| TopicError::Invalid(error.to_string()))?;
+        let repeats = index.check(&header).map_err(TopicError::Sequence)?;
+        return Ok(Checked {
+            summary: conversion::summary(&header, base.now_ms()),
+            batch: Some(header),
+            repeats,
+        });
+    }
+    if publish.highest_sequence_id.is_some_and(|highest| highest < publish.sequence_id && highest > 0) {
+        return Err(TopicError::Invalid("highest sequence id is below the lowest".into()));
+    }
+    let summary = summarize_entry(&publish.headers_and_payload);
+    let summary = summary.map_err(|error| TopicError::Invalid(error.to_string()))?;
+    let size = publish.headers_and_payload.len();
+    // Clients cut larger messages by the limit of the connection.
+    if !publish.is_chunk && base.policies.message_bytes_max.is_some_and(|max| size > max) {
+        let text = format!("a message of {size} bytes is larger than the topic's policies allow");
+        return Err(TopicError::NotAllowed(text));
+    }
+    if let (Some(max), Some(at)) = (base.policies.delay_max, summary.deliver_at_time) {
+        let latest = base.now_ms().saturating_add(millis(max));
+        if u64::try_from(at).is_ok_and(|at| at > latest) {
+            let text = format!("a message may be delayed by {} s at most", max.as_secs_f64());
+            return Err(TopicError::NotAllowed(text));
+        }
+    }
+    Ok(Checked { summary, batch: None, repeats: None })
+}
+
+pub(super) fn cost(publish: &Publish) -> usize {
+    publish.headers_and_payload.len() + PUBLISH_COST_BYTES
+}
+
+impl InFlight {
+    /// Clients are told one place for all that is stored nowhere.
+    fn receipt(&self, is_stored: bool) {
+        let position = if is_stored { self.position } else { NOWHERE };
+        self.client.receipt(Receipt {
+            producer_id: self.producer.producer_id,
+            sequence_id: self.sequence_id,
+            highest_sequence_id: self.highest_sequence_id,
+            position: matches!(self.kind, Kind::Entry(_)).then_some(position),
+            index: self.index,
+        });
+    }
+}
+
+fn repeated(publish: &Publish, index: Option<u64>) -> Receipt {
+    Receipt {
+        producer_id: publish.key.producer_id,
+        sequence_id: publish.sequence_id,
+        highest_sequence_id: publish.highest_sequence_id,
+        position: None,
+        index,
+    }
+}

@@ -1,0 +1,269 @@
+//! Deduplication of a topic: the table of sequence numbers, and the cursor that it survives in.
+//!
+//! The cursor's mark-delete is the place up to which its properties count; what lies behind is read again at the next
+//! load. So it holds back the ledgers that this needs, and no more entries than one interval's.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
+use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete, MlReader};
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::Position;
+
+use super::Publishing;
+use super::identity::Identity;
+use super::sequences::Sequences;
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::request::Name;
+use crate::subscription::{Durability, take_up_cursor};
+
+/// Pulsar's name of the cursor.
+pub(crate) const CURSOR: &str = "pulsar.dedup";
+
+/// A snapshot is taken after so many entries …
+const ENTRIES_PER_SNAPSHOT: u64 = 1_000;
+
+/// … or this long after the first of them.
+const SNAPSHOT_AFTER: Duration = Duration::from_secs(120);
+
+/// Entries read at a time when the table is rebuilt, and their bytes.
+const REPLAY_ENTRIES: usize = 1_000;
+const REPLAY_BYTES: usize = 4 << 20;
+
+/// Limits of the search for the entries behind an unversioned snapshot. The topic waits for it, once.
+const VERIFY_ENTRIES_MAX: usize = 100_000;
+const VERIFY_BYTES_MAX: usize = 64 << 20;
+const VERIFY_PAGE_ENTRIES: usize = 64;
+
+/// Only there while deduplication is on.
+pub(crate) struct Deduplication {
+    pub(super) sequences: Sequences,
+    cursor: Cursor,
+    durability: Durability,
+    /// Entries that became durable since the last snapshot, and when the next one is due for the first of them.
+    entries: u64,
+    snapshot_at: Option<Duration>,
+    /// The table says everything up to here. The ledger may be ahead of it by what it has not reported yet.
+    up_to: Option<Position>,
+    /// The longest time between an entry and the snapshot that knows it.
+    snapshot_after: Duration,
+}
+
+impl Deduplication {
+    /// What must not be trimmed.
+    pub(crate) fn durable_mark_delete(&self) -> MarkDelete {
+        self.durability.durable_mark_delete()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        [self.snapshot_at, self.durability.deadline()].into_iter().flatten().min()
+    }
+
+    /// An entry is durable. One that was not counted moves the cursor all the same, or that would hold its ledger.
+    pub(super) fn confirm(&mut self, counted: Option<&Identity>, now: Duration) {
+        if let Some(entry) = counted {
+            self.sequences.confirm(entry);
+        }
+        self.entries += 1;
+        self.snapshot_at.get_or_insert(now + self.snapshot_after);
+    }
+
+    /// From the next entry on that none waits for.
+    pub(crate) fn set_snapshot_after(&mut self, after: Option<Duration>) {
+        self.snapshot_after = after.unwrap_or(SNAPSHOT_AFTER);
+    }
+
+    /// Everything up to here was confirmed to the table.
+    pub(crate) fn confirmed(&mut self, up_to: Position) {
+        self.up_to = Some(up_to);
+    }
+
+    pub(crate) fn stored(&self, producer: &str) -> Option<u64> {
+        self.sequences.stored(producer)
+    }
+
+    /// Deletes the cursor; durable when this returns. After an error it may be there still, and this be tried again.
+    pub(crate) async fn delete(&mut self) -> Result<(), TopicError> {
+        self.durability.delete().await
+    }
+
+    pub(crate) fn durability_mut(&mut self) -> &mut Durability {
+        &mut self.durability
+    }
+
+    fn take_snapshot(&mut self, list: &LedgerList) {
+        let Some(up_to) = self.up_to else { return };
+        (self.entries, self.snapshot_at) = (0, None);
+        self.cursor.set_properties(self.sequences.snapshot());
+        self.cursor.ack_cumulative(up_to, None, list);
+    }
+}
+
+impl Publishing {
+    /// Takes the cursor that an earlier owner left, and rebuilds the table; or drops it if deduplication is off by now.
+    pub(crate) async fn recover_deduplication(
+        &mut self,
+        store: CursorStore,
+        cursor: Cursor,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        let mut durability = Durability::new(store, cursor.mark_delete());
+        if !base.policies.deduplication {
+            return durability.delete().await;
+        }
+        let now_ms = base.now_ms();
+        let (mut sequences, is_unversioned) = Sequences::restore(cursor.properties(), now_ms);
+        if is_unversioned {
+            let reader = base.log.stored()?.reader();
+            verify(&mut sequences, cursor.mark_delete(), base.log.ledgers(), reader, &base.name).await;
+        }
+        let (list, reader) = (base.log.ledgers(), base.log.stored()?.reader());
+        let mut from = list.next_after(cursor.mark_delete());
+        let mut entries = 0;
+        while let Some(last) = list.last_confirmed().filter(|last| from <= *last) {
+            let read = reader.read(from, REPLAY_ENTRIES, REPLAY_BYTES, last).await;
+            let read =
+                read.map_err(|error| TopicError::NotReady(format!("rebuild deduplication: {error}")))?;
+            let Some((end, _)) = read.last() else { break };
+            from = list.next_valid(*end);
+            entries += read.len() as u64;
+            for (position, stored) in read {
+                let entry = parse(position, stored);
+                sequences.replay(&entry.bytes, &entry.summary, now_ms);
+            }
+        }
+        let snapshot_after = base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER);
+        let snapshot_at = (entries > 0).then(|| base.now() + snapshot_after);
+        let up_to = list.last_confirmed();
+        self.deduplication = Some(Deduplication {
+            sequences,
+            cursor,
+            durability,
+            entries,
+            snapshot_at,
+            up_to,
+            snapshot_after,
+        });
+        Ok(())
+    }
+
+    /// What is under way would not be counted: it has to be stored first.
+    pub(crate) fn begins_deduplication(&self, base: &Base) -> bool {
+        base.policies.deduplication && self.deduplication.is_none()
+    }
+
+    /// Makes what the policies say true before the next producer is let in.
+    pub(crate) async fn settle_deduplication(&mut self, base: &mut Base) -> Result<(), TopicError> {
+        match (base.policies.deduplication, self.deduplication.take()) {
+            (true, Some(running)) => self.deduplication = Some(running),
+            (true, None) => {
+                let cursor = Cursor::new(base.log.ledgers().latest());
+                let (env, config) = (&base.env.managed_ledgers, &base.env.config);
+                let (snapshot, mark) = (cursor.snapshot(), cursor.mark_delete());
+                let failed = |error: CursorError| TopicError::Metadata(error.to_string());
+                let name = base.log.stored()?.name();
+                let store = CursorStore::create(env, config, name, CURSOR, snapshot, Default::default());
+                let store = match store.await {
+                    Err(CursorError::Exists(_)) => {
+                        let (store, cursor, _) = take_up_cursor(base, CURSOR).await?;
+                        return self.recover_deduplication(store, cursor, base).await;
+                    }
+                    created => created.map_err(failed)?,
+                };
+                self.deduplication = Some(Deduplication {
+                    sequences: Sequences::default(),
+                    cursor,
+                    durability: Durability::new(store, mark),
+                    entries: 0,
+                    snapshot_at: None,
+                    up_to: None,
+                    snapshot_after: base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER),
+                });
+            }
+            (false, Some(mut running)) => {
+                if let Err(error) = running.delete().await {
+                    self.deduplication = Some(running);
+                    return Err(error);
+                }
+                base.due.trim = true;
+            }
+            (false, None) => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) fn deduplication_mut(&mut self) -> Option<&mut Deduplication> {
+        self.deduplication.as_mut()
+    }
+
+    pub(crate) fn deduplication(&self) -> Option<&Deduplication> {
+        self.deduplication.as_ref()
+    }
+
+    /// Takes a snapshot if one is due, and begins its write.
+    pub(crate) fn keep_deduplication(&mut self, base: &Base) {
+        let (now, now_ms) = (base.now(), base.now_ms());
+        let Some(deduplication) = &mut self.deduplication else { return };
+        let due = deduplication.entries >= ENTRIES_PER_SNAPSHOT
+            || deduplication.snapshot_at.is_some_and(|at| at <= now);
+        if due {
+            let producers = &self.producers;
+            deduplication.sequences.forget_silent(now_ms, |name| producers.is_connected(name));
+            deduplication.take_snapshot(base.log.ledgers());
+            deduplication.durability.changed(None, now);
+        }
+        let name = Name::from(CURSOR);
+        deduplication.durability.write_if_due(&deduplication.cursor, &name, &base.events, now);
+    }
+
+    /// Takes the last snapshot, so that the next load has nothing to read. What is given writes it.
+    pub(crate) fn close_deduplication(self, list: &LedgerList) -> BoxFuture<'static, Result<(), TopicError>> {
+        let Some(mut deduplication) = self.deduplication else { return std::future::ready(Ok(())).boxed() };
+        deduplication.take_snapshot(list);
+        async move { deduplication.durability.close(&deduplication.cursor).await }.boxed()
+    }
+}
+
+/// Checks the sequence ids of an unversioned snapshot against each producer's last entry at or before `mark`. An id whose entry
+/// is not found stays unverified.
+async fn verify(
+    sequences: &mut Sequences,
+    mark: MarkDelete,
+    list: &LedgerList,
+    reader: MlReader,
+    topic: &str,
+) {
+    let newest = list.previous(list.next_after(mark));
+    let mut backwards =
+        std::iter::successors(newest, |position| list.previous(*position)).take(VERIFY_ENTRIES_MAX);
+    let mut bytes = 0;
+    while bytes < VERIFY_BYTES_MAX && sequences.has_unverified() {
+        let page: Vec<_> = backwards.by_ref().take(VERIFY_PAGE_ENTRIES).collect();
+        let (Some(&last), Some(&first)) = (page.first(), page.last()) else { return };
+        let mut entries = Vec::new();
+        let mut from = first;
+        while from <= last {
+            let read = match reader.read(from, VERIFY_PAGE_ENTRIES, REPLAY_BYTES, last).await {
+                Ok(read) => read,
+                Err(error) => {
+                    return tracing::warn!(
+                        topic,
+                        %error,
+                        "could not check the deduplication snapshot against the log; resent messages may be stored twice"
+                    );
+                }
+            };
+            let Some((end, _)) = read.last() else { return };
+            from = list.next_valid(*end);
+            bytes += read.iter().map(|(_, stored)| stored.len()).sum::<usize>();
+            if bytes > 2 * VERIFY_BYTES_MAX {
+                return;
+            }
+            entries.extend(read.into_iter().map(|(position, stored)| parse(position, stored)));
+        }
+        entries.iter().rev().for_each(|entry| sequences.verify(&entry.bytes, &entry.summary));
+    }
+}

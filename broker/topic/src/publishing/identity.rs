@@ -1,0 +1,160 @@
+//! The identity of an entry for deduplication, read from its stored bytes alone.
+//!
+//! Publishing and the replay of the log both call [`Identity::of`], so they count an entry in the same way. The replay does not
+//! know who sent an entry. An entry whose metadata does not describe its sender is therefore stored with a flag that exempts it.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magnetar_broker_message::compression::inflate;
+use magnetar_proto::checksum::crc32c;
+use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata};
+use magnetar_proto::pulsar::batch;
+use magnetar_proto::pulsar::entry::{self, MAGIC_CHECKSUM};
+use magnetar_proto::pulsar::message::Summary;
+use prost::Message;
+
+/// Apache Pulsar's replicators connect under names with this prefix.
+const REPLICATOR_PREFIX: &str = "pulsar.repl.";
+
+/// A replicator appends this property, with the value `ledger:entry`, to each entry that it sends.
+const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
+
+/// Larger metadata of a message in a batch is not decoded, since it can take twenty times its size in memory.
+const MESSAGE_METADATA_BYTES_MAX: u32 = 1 << 20;
+
+/// A field that Magnetar adds to `MessageMetadata`. Clients skip it as unknown.
+#[derive(Message)]
+struct Exemption {
+    #[prost(bool, tag = "1010")]
+    is_exempt: bool,
+}
+
+/// The fields of `MessageMetadata` that say where a replicated entry comes from.
+#[derive(Message)]
+struct Origin {
+    #[prost(message, repeated, tag = "4")]
+    properties: Vec<KeyValue>,
+    #[prost(bytes = "bytes", tag = "5")]
+    cluster: Bytes,
+}
+
+/// Names the series that an entry belongs to, and its place in that series.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Identity {
+    /// The producer's name, or the source cluster of a replicated entry. Always UTF-8 and never empty.
+    sender: Bytes,
+    pub publish_ms: u64,
+    pub place: Place,
+    /// The message has a delivery time, so its client sent it without batching.
+    pub is_delayed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// A single message, or the last chunk of one.
+    Message { sequence_id: u64 },
+    /// A batch that states its highest sequence id, as Java's batches do.
+    Range { highest: u64 },
+    /// A batch that states one sequence id. That is the first message's id in Go, the first or the last one's in C++ depending on
+    /// the version, and a counter of batches in Rust. Ids within a batch can have gaps, so the highest one cannot be calculated.
+    Batch { sequence_id: u64, messages: u32 },
+    /// A chunk that is not the last of its message.
+    Chunk { sequence_id: u64, chunk_id: i32 },
+    /// The entry's position in the source cluster. Its sequence id belongs to one of many producers there and is ignored.
+    Replicated { ledger: u64, entry: u64 },
+}
+
+impl Identity {
+    /// Returns `None` if the entry is never a duplicate: a marker, a Kafka batch (which has no producer name), an exempt entry,
+    /// or a replicated entry without a source position.
+    pub(super) fn of(stored: &Bytes, summary: &Summary) -> Option<Identity> {
+        if summary.marker_type.is_some() || summary.producer_name.is_empty() {
+            return None;
+        }
+        let metadata = entry::split(stored).ok()?.metadata;
+        if Exemption::decode(&metadata[..]).ok()?.is_exempt {
+            return None;
+        }
+        let (sender, place) = if summary.has_replicated_from {
+            replicated(metadata)?
+        } else {
+            (summary.producer_name.clone(), produced(summary)?)
+        };
+        let is_named = !sender.is_empty() && str::from_utf8(&sender).is_ok();
+        let is_delayed = summary.deliver_at_time.is_some();
+        is_named.then_some(Identity { sender, publish_ms: summary.publish_time, place, is_delayed })
+    }
+
+    pub(super) fn sender(&self) -> &str {
+        str::from_utf8(&self.sender).expect("the name was checked when the identity was read")
+    }
+
+    /// Whether the entry describes the SEND that carried it. Dead letters, copies and messages published over REST do not: they
+    /// carry the name and the sequence id of some other producer.
+    pub(super) fn describes_send(&self, producer: &str, sequence_id: u64, summary: &Summary) -> bool {
+        match self.place {
+            Place::Replicated { .. } => producer.starts_with(REPLICATOR_PREFIX),
+            _ => self.sender == producer && summary.sequence_id == sequence_id,
+        }
+    }
+}
+
+fn produced(summary: &Summary) -> Option<Place> {
+    let sequence_id = summary.sequence_id;
+    let stated = summary.highest_sequence_id.filter(|highest| *highest >= sequence_id);
+    let highest = stated.unwrap_or(sequence_id);
+    // Clients and snapshots hold sequence ids as signed numbers, and a negative one means "none".
+    i64::try_from(highest).ok()?;
+    Some(match &summary.chunk {
+        Some(chunk) if chunk.id.saturating_add(1) < chunk.total => {
+            Place::Chunk { sequence_id, chunk_id: chunk.id }
+        }
+        None if summary.is_batch && stated.is_none() => {
+            Place::Batch { sequence_id, messages: summary.num_messages }
+        }
+        _ if stated.is_some() && summary.is_batch => Place::Range { highest },
+        _ => Place::Message { sequence_id },
+    })
+}
+
+fn replicated(metadata: Bytes) -> Option<(Bytes, Place)> {
+    let origin = Origin::decode(metadata).ok()?;
+    // An application that publishes a received message again passes its old position on. The replicator's own comes last.
+    let position = origin.properties.iter().rfind(|property| property.key == SOURCE_POSITION)?;
+    let (ledger, entry) = position.value.split_once(':')?;
+    Some((origin.cluster, Place::Replicated { ledger: ledger.parse().ok()?, entry: entry.parse().ok()? }))
+}
+
+/// Returns a copy of the entry that [`Identity::of`] ignores.
+pub(super) fn exempt(sent: &Bytes) -> Bytes {
+    let parts = entry::split(sent).expect("an entry with an identity is well-formed");
+    let flag = Exemption { is_exempt: true }.encode_to_vec();
+    let mut out = BytesMut::with_capacity(sent.len() + flag.len() + 6);
+    out.put_u16(MAGIC_CHECKSUM);
+    out.put_u32(0);
+    out.put_u32((parts.metadata.len() + flag.len()) as u32);
+    out.put_slice(&parts.metadata);
+    out.put_slice(&flag);
+    out.put_slice(&parts.payload);
+    let checksum = crc32c(&out[6..]);
+    out[2..6].copy_from_slice(&checksum.to_be_bytes());
+    out.freeze()
+}
+
+/// Decompresses a batch and returns the highest sequence id of its messages. Returns `None` if the batch is encrypted or
+/// malformed, or if a message has no id.
+pub(super) fn highest_in_batch(sent: &Bytes) -> Option<u64> {
+    let parts = entry::split(sent).ok()?;
+    let metadata =
+        MessageMetadata::decode(parts.metadata).ok().filter(|read| read.encryption_keys.is_empty())?;
+    let compression = CompressionType::try_from(metadata.compression.unwrap_or_default()).ok()?;
+    let plain = inflate(compression, &parts.payload, metadata.uncompressed_size())?;
+    let mut messages = batch::decode(plain, u32::try_from(metadata.num_messages_in_batch?).ok()?);
+    let mut highest = None;
+    while let Some(metadata_bytes) = messages.next_metadata_bytes() {
+        if metadata_bytes > MESSAGE_METADATA_BYTES_MAX {
+            return None;
+        }
+        highest = highest.max(Some(messages.next()?.ok()?.0.sequence_id?));
+    }
+    highest
+}

@@ -1,0 +1,61 @@
+//! Disconnects a producer of a deduplicated topic after one of its messages was refused.
+//!
+//! Clients have many messages in flight, and may resend a refused one. If a later message were stored first, the resent one would
+//! count as a duplicate. So nothing behind it is stored, and the client reconnects and resends what it still has, in order.
+
+use futures::FutureExt;
+
+use super::Publishing;
+use super::appending::cost;
+use crate::error::TopicError;
+use crate::handle::Handle;
+use crate::mailbox::Message;
+use crate::request::ProducerKey;
+
+pub(super) enum Interruption {
+    /// The topic refused a message. The error follows the receipts of earlier messages, because Java's client ignores an error
+    /// for any but its oldest pending message.
+    Refused { sequence_id: u64, error: TopicError },
+    /// The protocol handler refused a message, and has sent the error.
+    Reported,
+}
+
+impl Handle {
+    /// Reports that the protocol handler refused a message of this producer. Keeps its order with [`Handle::publish`].
+    pub fn note_refused_send(&self, key: ProducerKey) {
+        self.send(Message::Request(Box::new(move |topic| {
+            if topic.publishing.deduplication.is_some() {
+                topic.publishing.interrupt(key, Interruption::Reported);
+            }
+            std::future::ready(()).boxed()
+        })));
+    }
+}
+
+impl Publishing {
+    pub(super) fn interrupt(&mut self, key: ProducerKey, interruption: Interruption) {
+        let Some(producer) = self.producers.get_mut(key) else { return };
+        producer.interruption.get_or_insert(interruption);
+        self.deferred.retain(|publish| publish.key != key);
+        self.deferred_bytes = self.deferred.iter().map(cost).sum();
+        self.keep_gate();
+        self.finish_interruption(key);
+    }
+
+    /// Disconnects an interrupted producer once it has the receipts for everything that was stored.
+    pub(super) fn finish_interruption(&mut self, key: ProducerKey) {
+        if self.producers.get(key).is_none_or(|producer| producer.in_flight > 0) {
+            return;
+        }
+        let Some(mut producer) = self.producers.remove(key) else { return };
+        self.producer_left = true;
+        if let Some(Interruption::Refused { sequence_id, error }) = &producer.interruption {
+            producer.client.refuse(key.producer_id, *sequence_id, error);
+        }
+        match producer.closing.take() {
+            // The caller is gone if the connection ended meanwhile.
+            Some(reply) => drop(reply.send(Ok(()))),
+            None => producer.leaving().send_away(None),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Producers come, and wait for each other where one is to be alone.
+
+use std::sync::Arc;
+
+use magnetar_broker_log::managed_ledger::{ManagedLedger, TOPIC_EPOCH_PROPERTY};
+
+use super::Publishing;
+use super::producers::{Admission, Producer};
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::request::{AddProducer, ProducerReady};
+
+/// The topic's epoch as earlier owners left it.
+pub(super) fn stored_epoch(ml: &ManagedLedger) -> Option<u64> {
+    ml.property(TOPIC_EPOCH_PROPERTY).and_then(|text| text.parse().ok())
+}
+
+impl Publishing {
+    pub(crate) fn check_policies(&self, request: &AddProducer, base: &Base) -> Result<(), TopicError> {
+        if base.policies.encryption_required && !request.encrypted {
+            let text = "the topic takes encrypted messages only; give the producer an encryption key";
+            return Err(TopicError::NotAllowed(text.into()));
+        }
+        let full = base.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
+        if full && self.producers.get(request.key).is_none() {
+            let message = "the topic has as many producers as its policies allow".to_owned();
+            return Err(TopicError::ProducerBusy { message, holder: None });
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn add_producer(
+        &mut self,
+        mut request: AddProducer,
+        base: &mut Base,
+    ) -> Result<ProducerReady, TopicError> {
+        let name = match request.name.take().filter(|name| !name.is_empty()) {
+            Some(given) => given,
+            None => base.env.names.next(),
+        };
+        let producer = Producer::new(request, name, base.now(), base.now_ms());
+        let admission = self.producers.admit(&producer);
+        // Its older self may have been what others waited for.
+        self.producer_left = true;
+        match admission? {
+            Admission::Known(key) => {
+                let known = self.producers.get(key).ok_or_else(TopicError::closed)?;
+                Ok(self.ready(known))
+            }
+            Admission::Join => Ok(self.join(producer)),
+            Admission::JoinExclusive { topic_epoch } => {
+                self.join_exclusive(producer, topic_epoch, base).await
+            }
+            Admission::Fence { topic_epoch } => {
+                // No other producer may have anything stored once the newcomer was told that it is alone. Those who were connected
+                // come back, and learn then that their epoch is over.
+                self.send_away(&TopicError::ProducerFenced(
+                    "another producer took the topic by force".into(),
+                ));
+                self.join_exclusive(producer, topic_epoch, base).await
+            }
+            Admission::Wait => {
+                let mut answer = self.ready(&producer);
+                (answer.ready, answer.topic_epoch) = (false, None);
+                self.producers.wait(producer);
+                Ok(answer)
+            }
+        }
+    }
+
+    fn join(&mut self, producer: Producer) -> ProducerReady {
+        let answer = self.ready(&producer);
+        self.producers.join(producer);
+        answer
+    }
+
+    /// The epoch lives as long as what is stored: where nothing is, as the topic in memory.
+    async fn join_exclusive(
+        &mut self,
+        mut producer: Producer,
+        epoch: u64,
+        base: &mut Base,
+    ) -> Result<ProducerReady, TopicError> {
+        if self.producers.topic_epoch != Some(epoch) {
+            if let Ok(ml) = base.log.stored_mut() {
+                let stored = ml.set_property(TOPIC_EPOCH_PROPERTY, &epoch.to_string()).await;
+                stored.map_err(|error| TopicError::Metadata(error.to_string()))?;
+            }
+            self.producers.topic_epoch = Some(epoch);
+        }
+        producer.topic_epoch = Some(epoch);
+        Ok(self.join(producer))
+    }
+
+    /// Gives the exclusive access to the producer that waits longest, if it is free now.
+    pub(crate) async fn admit_waiting(&mut self, base: &mut Base) {
+        if !std::mem::take(&mut self.producer_left) {
+            return;
+        }
+        let Some((producer, epoch)) = self.producers.next_exclusive() else { return };
+        let (request_id, client) = (producer.request_id(), Arc::clone(&producer.client));
+        let joined = self.join_exclusive(producer, epoch, base).await;
+        // Whatever it was, the producer may try again.
+        client.admit(request_id, joined.map_err(|error| TopicError::NotReady(error.to_string())));
+    }
+
+    fn ready(&self, producer: &Producer) -> ProducerReady {
+        let stored = self.deduplication.as_ref().and_then(|known| known.stored(&producer.name));
+        ProducerReady {
+            name: producer.name.to_string(),
+            // 0 would make a new producer begin with 1.
+            last_sequence_id: stored.map_or(-1, |stored| stored as i64),
+            topic_epoch: producer.topic_epoch,
+            schema_version: producer.schema_version.clone(),
+            ready: true,
+        }
+    }
+}

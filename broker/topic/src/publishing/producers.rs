@@ -1,0 +1,271 @@
+//! Who may publish: names, epochs and access modes. A sans-IO table; the actor persists epochs and sends commands.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use magnetar_broker_log::managed_ledger::ManagedLedger;
+
+use super::interruption::Interruption;
+use super::joining::stored_epoch;
+use super::progress::ClientTraits;
+use crate::client::{Attached, Client, ConnectionId};
+use crate::departed::Leaving;
+use crate::error::{Holder, TopicError};
+use crate::mailbox::Reply;
+use crate::rates::Counter;
+use crate::request::{AccessMode, AddProducer, Name, ProducerKey};
+
+/// Producers of a topic (`maxProducersPerTopic` is a policy; this is what memory stands).
+const PRODUCERS_MAX: usize = 100_000;
+
+pub(super) struct Producer {
+    pub key: ProducerKey,
+    pub name: Name,
+    pub epoch: u64,
+    pub traits: ClientTraits,
+    pub user_provided_name: bool,
+    pub access_mode: AccessMode,
+    pub topic_epoch: Option<u64>,
+    pub schema_version: Bytes,
+    pub client: Arc<dyn Client>,
+    pub metadata: BTreeMap<String, String>,
+    pub connected_ms: u64,
+    pub incoming: Counter,
+    pub chunks: Counter,
+    /// Entries appended and not durable yet.
+    pub in_flight: usize,
+    /// CLOSE_PRODUCER came; answered when nothing is in flight.
+    pub closing: Option<Reply<()>>,
+    /// One of its messages was not stored. Later ones are ignored, and it is disconnected when nothing is in flight.
+    pub interruption: Option<Interruption>,
+    /// Tells this producer from an earlier one under the same key.
+    pub serial: u64,
+    /// PRODUCER commands that wait for exclusive access answer to this request.
+    request_id: u64,
+}
+
+/// How a newcomer gets in.
+pub(super) enum Admission {
+    /// It is there already.
+    Known(ProducerKey),
+    /// It may join as it is.
+    Join,
+    /// It may join once the topic has this epoch, durably.
+    JoinExclusive { topic_epoch: u64 },
+    /// It may join with this epoch once all others are disconnected.
+    Fence { topic_epoch: u64 },
+    /// It waits for its turn.
+    Wait,
+}
+
+/// Invariant: while `exclusive` is set it is the only producer.
+#[derive(Default)]
+pub(super) struct Producers {
+    connected: HashMap<ProducerKey, Producer>,
+    by_name: HashMap<Name, ProducerKey>,
+    exclusive: Option<ProducerKey>,
+    waiting: VecDeque<Producer>,
+    joined: u64,
+    /// Persisted; `None` before the first exclusive producer.
+    pub topic_epoch: Option<u64>,
+}
+
+impl Producer {
+    pub(super) fn new(request: AddProducer, name: String, now: std::time::Duration, now_ms: u64) -> Self {
+        let is_go = ["Pulsar-Go", "Pulsar Go"].iter().any(|name| request.client.version().starts_with(name));
+        Producer {
+            traits: ClientTraits { is_reconnected: request.epoch > 0, reorders: is_go },
+            key: request.key,
+            name: Arc::from(name),
+            epoch: request.epoch,
+            user_provided_name: request.user_provided_name,
+            access_mode: request.access_mode,
+            topic_epoch: request.topic_epoch,
+            schema_version: request.schema_version,
+            client: request.client,
+            metadata: request.metadata,
+            connected_ms: now_ms,
+            incoming: Counter::new(now),
+            chunks: Counter::new(now),
+            in_flight: 0,
+            closing: None,
+            interruption: None,
+            serial: 0,
+            request_id: request.request_id,
+        }
+    }
+
+    /// Who hears of its end.
+    pub(super) fn leaving(&self) -> Leaving {
+        Leaving { attached: Attached::Producer(self.key.producer_id), client: Arc::clone(&self.client) }
+    }
+
+    pub(super) fn request_id(&self) -> u64 {
+        self.request_id
+    }
+
+    fn is_succeeded_by(&self, next: &Producer) -> bool {
+        let same_origin = self.key == next.key || !(self.user_provided_name || next.user_provided_name);
+        same_origin && self.epoch < next.epoch
+    }
+}
+
+impl Producers {
+    /// Of a topic whose epoch is kept there.
+    pub(super) fn new(ml: Option<&ManagedLedger>) -> Self {
+        Producers { topic_epoch: ml.and_then(stored_epoch), ..Producers::default() }
+    }
+
+    /// Judges a newcomer. An older self of it, left over from before a reconnect, is taken out.
+    pub(super) fn admit(&mut self, new: &Producer) -> Result<Admission, TopicError> {
+        if let Some(known) = self.connected.get(&new.key)
+            && known.name == new.name
+            && known.epoch >= new.epoch
+        {
+            return Ok(Admission::Known(new.key));
+        }
+        self.replace_older_self(new)?;
+        if self.connected.len() >= PRODUCERS_MAX {
+            return Err(busy("too many producers are connected".into(), None));
+        }
+        let current = self.topic_epoch;
+        if let (Some(theirs), Some(ours)) = (new.topic_epoch, current)
+            && theirs < ours
+        {
+            return Err(TopicError::ProducerFenced(format!(
+                "topic epoch is {ours}, the producer's was {theirs}"
+            )));
+        }
+        // A producer that had the exclusive access keeps its epoch over a reconnect.
+        let epoch = new.topic_epoch.unwrap_or_else(|| current.map_or(0, |e| e + 1));
+        let free = self.exclusive.is_none() && self.waiting.is_empty();
+        match new.access_mode {
+            AccessMode::Shared if free => Ok(Admission::Join),
+            AccessMode::Shared => {
+                let holder = self.exclusive.and_then(|key| self.connected.get(&key));
+                Err(busy("topic has an exclusive producer".into(), holder))
+            }
+            AccessMode::ExclusiveWithFencing => {
+                let topic_epoch = new.topic_epoch.unwrap_or(epoch);
+                Ok(Admission::Fence { topic_epoch })
+            }
+            AccessMode::Exclusive if !free => {
+                Err(TopicError::ProducerFenced("topic has an exclusive producer".into()))
+            }
+            AccessMode::Exclusive if !self.connected.is_empty() => {
+                Err(TopicError::ProducerFenced("topic has producers connected".into()))
+            }
+            AccessMode::WaitForExclusive if !free || !self.connected.is_empty() => Ok(Admission::Wait),
+            AccessMode::Exclusive | AccessMode::WaitForExclusive => {
+                Ok(Admission::JoinExclusive { topic_epoch: epoch })
+            }
+        }
+    }
+
+    fn replace_older_self(&mut self, new: &Producer) -> Result<(), TopicError> {
+        let named = self.by_name.get(&new.name).copied();
+        for key in named.into_iter().chain([new.key]) {
+            let Some(old) = self.connected.get(&key) else { continue };
+            if !old.is_succeeded_by(new) {
+                let text = format!("producer with name '{}' is already connected to the topic", old.name);
+                return Err(busy(text, Some(old)));
+            }
+            self.remove(key);
+        }
+        self.waiting.retain(|w| w.key != new.key);
+        Ok(())
+    }
+
+    pub(super) fn join(&mut self, mut producer: Producer) {
+        self.joined += 1;
+        producer.serial = self.joined;
+        if producer.access_mode != AccessMode::Shared {
+            self.exclusive = Some(producer.key);
+        }
+        self.by_name.insert(producer.name.clone(), producer.key);
+        self.connected.insert(producer.key, producer);
+    }
+
+    pub(super) fn wait(&mut self, producer: Producer) {
+        self.waiting.push_back(producer);
+    }
+
+    /// The next one in the queue if the topic is free for it, with the epoch it will have.
+    pub(super) fn next_exclusive(&mut self) -> Option<(Producer, u64)> {
+        if !self.connected.is_empty() {
+            return None;
+        }
+        let next = self.waiting.pop_front()?;
+        Some((next, self.topic_epoch.map_or(0, |e| e + 1)))
+    }
+
+    /// Empties the table: producers that are connected or wait.
+    pub(super) fn take_all(&mut self) -> Vec<Producer> {
+        self.exclusive = None;
+        self.by_name.clear();
+        self.connected.drain().map(|(_, p)| p).chain(self.waiting.drain(..)).collect()
+    }
+
+    /// Ends the wait for exclusive access: nothing else would ever answer those requests.
+    pub(super) fn refuse_waiting(&mut self, error: &TopicError) {
+        for waiting in self.waiting.drain(..) {
+            waiting.client.admit(waiting.request_id(), Err(error.clone()));
+        }
+    }
+
+    pub(super) fn get(&self, key: ProducerKey) -> Option<&Producer> {
+        self.connected.get(&key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: ProducerKey) -> Option<&mut Producer> {
+        self.connected.get_mut(&key)
+    }
+
+    /// Takes a producer out, connected or waiting.
+    pub(super) fn remove(&mut self, key: ProducerKey) -> Option<Producer> {
+        let Some(producer) = self.connected.remove(&key) else {
+            let at = self.waiting.iter().position(|w| w.key == key)?;
+            return self.waiting.remove(at);
+        };
+        if self.by_name.get(&producer.name) == Some(&key) {
+            self.by_name.remove(&producer.name);
+        }
+        if self.exclusive == Some(key) {
+            self.exclusive = None;
+        }
+        Some(producer)
+    }
+
+    /// Producers of a connection, waiting ones included.
+    pub(super) fn of_connection(&self, connection: ConnectionId) -> Vec<ProducerKey> {
+        let waiting = self.waiting.iter().map(|w| w.key);
+        self.connected.keys().copied().chain(waiting).filter(|k| k.connection == connection).collect()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Producer> {
+        self.connected.values_mut()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.connected.is_empty() && self.waiting.is_empty()
+    }
+
+    pub(super) fn is_connected(&self, name: &Name) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// Connected and waiting ones.
+    pub(super) fn len(&self) -> usize {
+        self.connected.len() + self.waiting.len()
+    }
+
+    pub(super) fn waiting_len(&self) -> usize {
+        self.waiting.len()
+    }
+}
+
+fn busy(message: String, holder: Option<&Producer>) -> TopicError {
+    TopicError::ProducerBusy { message, holder: holder.map(|p| Holder(p.key.connection)) }
+}

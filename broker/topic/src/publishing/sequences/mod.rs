@@ -1,0 +1,212 @@
+//! The deduplication table of a topic: the progress of each producer and source cluster. No IO.
+//!
+//! An entry that was appended once is not appended again; its repeated SEND is acknowledged when the first one is durable. If the
+//! first one is lost with its ledger's owner, so is this table, and the next owner rebuilds it from a snapshot and the log.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use bytes::Bytes;
+use hashbrown::HashMap;
+use magnetar_proto::pulsar::message::Summary;
+use prost::Message;
+
+use super::identity::{self, Identity, Place};
+use super::progress::{ClientTraits, Progress};
+use crate::request::Name;
+
+/// Producers that are remembered (`brokerDeduplicationMaxNumberOfProducers`). The one silent for longest is forgotten
+/// first: when it comes back, messages that it sends again are stored again.
+const PRODUCERS_MAX: usize = 10_000;
+
+/// A producer silent for so long is forgotten (`brokerDeduplicationProducerInactivityTimeoutMinutes`).
+const FORGET_AFTER_MS: u64 = 6 * 60 * 60 * 1_000;
+
+/// A snapshot has Pulsar's form: a property for each producer, with its highest sequence id. One more property holds the
+/// [`Details`] in its key, behind this prefix. Its value is negative, which no producer's is.
+const DETAILS_PREFIX: &str = "magnetar.v1:";
+
+/// A snapshot keeps this much of the details, those of the most recently active senders. That is enough for several thousand.
+const DETAILS_BYTES_MAX: usize = 256 << 10;
+
+/// The part of a snapshot that Pulsar's form has no place for.
+#[derive(Message)]
+struct Details {
+    /// The progress of senders, without `highest` and `is_unverified`.
+    #[prost(btree_map = "string, message", tag = "1")]
+    progress: BTreeMap<String, Progress>,
+    #[prost(string, repeated, tag = "2")]
+    unverified: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+struct Sender {
+    /// Counts every entry that was appended.
+    pushed: Progress,
+    /// Counts the entries that are durable.
+    stored: Progress,
+    in_flight: usize,
+    active_ms: u64,
+}
+
+/// The SEND that carries an entry.
+pub(super) struct Sending<'a> {
+    pub producer: &'a str,
+    pub sequence_id: u64,
+    pub client: ClientTraits,
+}
+
+/// The decision about an entry that is about to be appended.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    /// The entry is in the log already, or on its way there.
+    Duplicate,
+    /// These bytes are to be stored. The identity is the one that a replay reads from them.
+    Store(Bytes, Option<Identity>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sequences {
+    senders: HashMap<Name, Sender>,
+}
+
+impl Sequences {
+    pub(super) fn judge(&self, send: &Sending<'_>, entry: &Bytes, summary: &Summary) -> Verdict {
+        let Some(identity) = Identity::of(entry, summary) else { return Verdict::Store(entry.clone(), None) };
+        if !identity.describes_send(send.producer, send.sequence_id, summary) {
+            return Verdict::Store(identity::exempt(entry), None);
+        }
+        let is_duplicate = self.senders.get(identity.sender()).is_some_and(|sender| {
+            sender.pushed.contains(&identity, send.client, || identity::highest_in_batch(entry))
+        });
+        if is_duplicate { Verdict::Duplicate } else { Verdict::Store(entry.clone(), Some(identity)) }
+    }
+
+    /// Counts an entry that was appended.
+    pub(super) fn push(&mut self, entry: &Identity, now_ms: u64) {
+        let sender = match self.senders.get_mut(entry.sender()) {
+            Some(known) => known,
+            None => self.senders.entry(Name::from(entry.sender())).or_default(),
+        };
+        sender.pushed.record(entry);
+        sender.in_flight += 1;
+        sender.active_ms = now_ms;
+    }
+
+    /// Counts the oldest entry in flight as durable.
+    pub(super) fn confirm(&mut self, entry: &Identity) {
+        let sender =
+            self.senders.get_mut(entry.sender()).expect("a sender with entries in flight is not forgotten");
+        sender.stored.record(entry);
+        sender.in_flight =
+            sender.in_flight.checked_sub(1).expect("an entry is appended before it is durable");
+        assert!(
+            sender.in_flight > 0 || sender.stored == sender.pushed,
+            "entries were confirmed out of order"
+        );
+    }
+
+    /// Counts an entry that was read from the log.
+    pub(super) fn replay(&mut self, stored: &Bytes, summary: &Summary, now_ms: u64) {
+        if let Some(entry) = Identity::of(stored, summary) {
+            self.push(&entry, now_ms);
+            self.confirm(&entry);
+        }
+    }
+
+    /// Returns the highest durable sequence id, which a producer is told when it connects.
+    pub(super) fn stored(&self, producer: &str) -> Option<u64> {
+        self.senders.get(producer)?.stored.highest
+    }
+
+    /// Returns the durable progress as cursor properties, sorted by name.
+    pub(super) fn snapshot(&self) -> Vec<(String, i64)> {
+        let mut properties = Vec::with_capacity(self.senders.len() + 1);
+        let mut details = Details::default();
+        let mut detailed = Vec::new();
+        for (name, sender) in &self.senders {
+            let mut rest = sender.stored.clone();
+            properties.extend(rest.highest.take().map(|highest| (name.to_string(), highest.cast_signed())));
+            if std::mem::take(&mut rest.is_unverified) {
+                details.unverified.push(name.to_string());
+            }
+            if rest != Progress::default() {
+                detailed.push((Reverse(sender.active_ms), name, rest));
+            }
+        }
+        detailed.sort_by_key(|(recency, name, _)| (*recency, *name));
+        let mut bytes = 0;
+        for (_, name, rest) in detailed {
+            bytes += name.len() + rest.encoded_len();
+            if bytes > DETAILS_BYTES_MAX {
+                break;
+            }
+            details.progress.insert(name.to_string(), rest);
+        }
+        details.unverified.sort();
+        properties.push((format!("{DETAILS_PREFIX}{}", STANDARD_NO_PAD.encode(details.encode_to_vec())), -1));
+        properties.sort();
+        properties
+    }
+
+    /// Reads a snapshot. The second result says that it has no version, so that all of its sequence ids are unverified.
+    pub(super) fn restore(properties: &[(String, i64)], now_ms: u64) -> (Sequences, bool) {
+        let details = properties.iter().filter(|(_, value)| *value < 0).find_map(|(key, _)| {
+            Details::decode(&STANDARD_NO_PAD.decode(key.strip_prefix(DETAILS_PREFIX)?).ok()?[..]).ok()
+        });
+        let is_unversioned = details.is_none();
+        let Details { mut progress, unverified } = details.unwrap_or_default();
+        for (name, highest) in properties {
+            if let Ok(highest) = u64::try_from(*highest) {
+                let known = progress.entry(name.clone()).or_default();
+                known.highest = Some(highest);
+                known.is_unverified = is_unversioned || unverified.binary_search(name).is_ok();
+            }
+        }
+        let senders = progress.into_iter().map(|(name, stored)| {
+            (Name::from(name), Sender { pushed: stored.clone(), stored, in_flight: 0, active_ms: now_ms })
+        });
+        (Sequences { senders: senders.collect() }, is_unversioned)
+    }
+
+    pub(super) fn has_unverified(&self) -> bool {
+        self.senders.values().any(|sender| sender.stored.is_unverified)
+    }
+
+    /// Corrects an unverified sequence id. The caller passes the entries that the snapshot covers, newest first.
+    pub(super) fn verify(&mut self, stored: &Bytes, summary: &Summary) {
+        let Some(entry) = Identity::of(stored, summary) else { return };
+        let Some(sender) = self.senders.get_mut(entry.sender()) else { return };
+        if sender.stored.is_unverified
+            && matches!(entry.place, Place::Message { .. } | Place::Range { .. } | Place::Batch { .. })
+        {
+            let claimed = sender.stored.highest;
+            sender.stored.record(&entry);
+            // The entry may be a copy from another topic, since the writer of such a snapshot exempted none.
+            sender.stored.highest = sender.stored.highest.min(claimed);
+            sender.pushed = sender.stored.clone();
+        }
+    }
+
+    /// Forgets producers that are not connected and were silent for long, and the longest silent ones beyond the limit.
+    pub(super) fn forget_silent(&mut self, now_ms: u64, is_connected: impl Fn(&Name) -> bool) {
+        let is_idle = |name: &Name, sender: &Sender| sender.in_flight == 0 && !is_connected(name);
+        self.senders.retain(|name, sender| {
+            now_ms.saturating_sub(sender.active_ms) < FORGET_AFTER_MS || !is_idle(name, sender)
+        });
+        let Some(excess) = self.senders.len().checked_sub(PRODUCERS_MAX).filter(|excess| *excess > 0) else {
+            return;
+        };
+        let silent = self.senders.iter().filter(|(name, sender)| is_idle(name, sender));
+        let mut silent: Vec<_> = silent.map(|(name, sender)| (sender.active_ms, name.clone())).collect();
+        silent.sort();
+        for (_, name) in silent.into_iter().take(excess) {
+            self.senders.remove(&name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,165 @@
+//! What operators change of a subscription.
+
+use std::collections::BTreeMap;
+
+use magnetar_proto::ids::Position;
+
+use super::Subscriptions;
+use super::state::Subscription;
+use crate::base::Base;
+use crate::delivery::{Backlog, Finder, History, peeked};
+use crate::error::TopicError;
+use crate::request::{Acked, PeekedEntry};
+
+impl Subscriptions {
+    pub(super) fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
+        self.by_name.get(name).ok_or_else(|| not_found(name))
+    }
+
+    pub(super) fn find_mut(&mut self, name: &str) -> Result<&mut Subscription, TopicError> {
+        self.by_name.get_mut(name).ok_or_else(|| not_found(name))
+    }
+
+    /// The properties, after they were replaced by those given; durable when this returns.
+    pub(crate) async fn properties(
+        &mut self,
+        name: &str,
+        new: Option<BTreeMap<String, String>>,
+        base: &mut Base,
+    ) -> Result<BTreeMap<String, String>, TopicError> {
+        base.log.stored()?;
+        let subscription = self.find_mut(name)?;
+        if let Some(new) = new {
+            if let Some(durability) = &mut subscription.durability {
+                durability.change_properties(new.clone(), &subscription.cursor).await?;
+            }
+            subscription.properties = new;
+        }
+        Ok(subscription.properties.clone())
+    }
+
+    /// Position of the n-th (from 1) entry of the backlog; the last one if there are fewer.
+    pub(crate) fn nth_unacked(
+        &self,
+        name: &str,
+        n: u64,
+        base: &Base,
+    ) -> Result<Option<Position>, TopicError> {
+        let (subscription, list) = (self.find(name)?, base.log.ledgers());
+        let Some(last) = list.last_confirmed() else { return Ok(None) };
+        let mut left = n;
+        let mut position = list.next_after(subscription.cursor.mark_delete());
+        let mut found = None;
+        while position <= last && left > 0 {
+            if !subscription.cursor.is_acked(position) {
+                left -= 1;
+                found = Some(position);
+            }
+            position = list.next_valid(position);
+        }
+        Ok(found)
+    }
+
+    /// Acknowledges everything up to `target`, durably. Answers how many entries that were.
+    pub(crate) async fn skip_to(
+        &mut self,
+        name: &str,
+        target: Option<Position>,
+        base: &mut Base,
+    ) -> Result<u64, TopicError> {
+        let subscription = self.find_mut(name)?;
+        let Some(target) = target else { return Ok(0) };
+        let skipped = subscription.pass_over(target, base.log.ledgers());
+        if let Some(durability) = &mut subscription.durability {
+            durability.persist_now(&subscription.cursor).await?;
+        }
+        (base.due.trim, base.due.release) = (true, true);
+        Ok(skipped)
+    }
+
+    /// Acknowledges single entries or parts of them, durably; nothing if one of them does not exist.
+    pub(crate) async fn skip_ids(
+        &mut self,
+        name: &str,
+        ids: Vec<Acked>,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        let list = base.log.stored()?.ledgers();
+        if let Some(missing) = ids.iter().map(|id| id.position).find(|position| !list.holds(*position)) {
+            return Err(TopicError::Invalid(format!("there is no message {missing}: nothing is skipped")));
+        }
+        let subscription = self.find_mut(name)?;
+        for id in ids {
+            let refused =
+                || TopicError::Invalid("too many batches are acknowledged in part; finish some first".into());
+            subscription.ack_one(id, &base.context(None)).ok_or_else(refused)?;
+        }
+        subscription.due = true;
+        if let Some(durability) = &mut subscription.durability {
+            durability.persist_now(&subscription.cursor).await?;
+        }
+        (base.due.trim, base.due.release) = (true, true);
+        Ok(())
+    }
+
+    /// Acknowledges what was published more than `seconds` ago.
+    pub(crate) async fn expire(
+        &mut self,
+        name: &str,
+        seconds: u64,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        let before = base.now_ms().saturating_sub(seconds.saturating_mul(1_000));
+        let list = base.log.ledgers();
+        let from = list.next_after(self.find(name)?.cursor.mark_delete());
+        let target = match base.by_age()?.first_since(from, before).await? {
+            Some((first, _)) => list.previous(first),
+            None => list.last_confirmed(),
+        };
+        self.expire_to(name, target, base).await
+    }
+
+    pub(crate) async fn expire_to(
+        &mut self,
+        name: &str,
+        last: Option<Position>,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        let expired = self.skip_to(name, last, base).await?;
+        let counters = &mut self.find_mut(name)?.counters;
+        counters.expired.add(expired, 0);
+        counters.last_expire_ms = base.now_ms();
+        Ok(())
+    }
+
+    /// The backlog as it is now, to be read beside the topic.
+    pub(crate) fn backlog(&self, name: &str, base: &Base) -> Result<Box<Backlog>, TopicError> {
+        let (subscription, ml) = (self.find(name)?, base.log.stored()?);
+        Ok(Box::new(Backlog::new(ml.reader(), subscription.cursor.clone(), ml.ledgers().clone())))
+    }
+
+    /// With the cursor of a subscription, if one is named.
+    pub(crate) fn history(&self, name: Option<&str>, base: &Base) -> Result<History, TopicError> {
+        let ml = base.log.stored()?;
+        let cursor = name.map(|name| self.find(name).map(|found| found.cursor.clone())).transpose()?;
+        Ok(History::new(ml.reader(), ml.ledgers().clone(), cursor))
+    }
+
+    pub(crate) async fn peek(
+        &self,
+        name: &str,
+        n: u64,
+        base: &mut Base,
+    ) -> Result<Option<PeekedEntry>, TopicError> {
+        let Some(position) = self.nth_unacked(name, n.max(1), base)? else { return Ok(None) };
+        let fewer = n > 1 && self.nth_unacked(name, n - 1, base)? == Some(position);
+        if fewer {
+            return Ok(None);
+        }
+        Ok(Finder::of(base)?.read_at_or_after(position).await?.map(peeked))
+    }
+}
+
+fn not_found(name: &str) -> TopicError {
+    TopicError::SubscriptionNotFound(name.to_owned())
+}

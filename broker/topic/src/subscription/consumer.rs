@@ -1,0 +1,90 @@
+//! A connected consumer: where its messages go, and its counters.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::client::{Attached, Client, Delivery};
+use crate::delivery::Piece;
+use crate::departed::Leaving;
+use crate::dispatch::ConsumerId;
+use crate::rates::Counter;
+use crate::request::{ConsumerKey, Name, Subscribe};
+
+pub(super) struct Consumer {
+    pub id: ConsumerId,
+    pub key: ConsumerKey,
+    pub name: Name,
+    pub client: Arc<dyn Client>,
+    pub metadata: BTreeMap<String, String>,
+    /// Latest epoch the client told; sent along so that it can drop what was under way before a redelivery.
+    pub epoch: Option<u64>,
+    pub connected_ms: u64,
+    pub out: Counter,
+    pub redelivered: Counter,
+    pub acked: Counter,
+    pub entries_out: u64,
+    pub last_acked_ms: u64,
+    pub last_consumed_ms: u64,
+    pub last_flow_ms: u64,
+    /// That the topic has ended.
+    pub told_end: bool,
+}
+
+impl Consumer {
+    pub(super) fn new(id: ConsumerId, name: Name, request: Subscribe, now: Duration, now_ms: u64) -> Self {
+        let rate = Counter::new(now);
+        Consumer {
+            id,
+            key: request.key,
+            name,
+            client: request.client,
+            metadata: request.metadata,
+            epoch: request.consumer_epoch,
+            connected_ms: now_ms,
+            out: rate,
+            redelivered: rate,
+            acked: rate,
+            entries_out: 0,
+            last_acked_ms: 0,
+            last_consumed_ms: 0,
+            last_flow_ms: 0,
+            told_end: false,
+        }
+    }
+
+    /// Sends an entry of which so many messages are to be delivered.
+    pub(super) fn deliver(&mut self, delivery: Delivery, messages: u32, now_ms: u64) {
+        let bytes = delivery.bytes.len();
+        self.out.add(u64::from(messages), bytes);
+        if delivery.redelivery_count > 0 {
+            self.redelivered.add(u64::from(messages), bytes);
+        }
+        self.entries_out += 1;
+        self.last_consumed_ms = now_ms;
+        self.client.deliver(delivery);
+    }
+
+    /// Counts neighbours that were sent as one.
+    pub(super) fn delivered(&mut self, piece: &Piece, now_ms: u64) {
+        self.out.add(piece.messages, piece.bytes);
+        self.entries_out += piece.entries.len() as u64;
+        self.last_consumed_ms = now_ms;
+    }
+
+    /// Who hears of its end.
+    pub(super) fn leaving(&self) -> Leaving {
+        Leaving { attached: Attached::Consumer(self.key.consumer_id), client: Arc::clone(&self.client) }
+    }
+
+    pub(super) fn send_active(&self, is_active: bool) {
+        self.client.set_active(self.key.consumer_id, is_active);
+    }
+
+    /// Once per consumer.
+    pub(super) fn send_end_of_topic(&mut self) {
+        if !std::mem::replace(&mut self.told_end, true) {
+            self.client.reached_end(self.key.consumer_id);
+        }
+    }
+}

@@ -1,0 +1,451 @@
+//! Getting entries from the tail cache, or from bookies, to consumers with permits.
+
+use std::sync::Arc;
+
+use magnetar_broker_message::Entry;
+use magnetar_proto::ids::Position;
+
+use super::dead_letter::Verdict;
+use super::state::{Subscription, tag};
+use super::{Context, Subscriptions, filter};
+use crate::client::{Addressee, Delivery};
+use crate::compaction;
+use crate::delivery::{Ahead, Runs, Source, Wanted, after, expired_before_ms};
+use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want};
+use crate::rates::Throttle;
+use crate::request::SubscriptionType;
+
+/// While so many entries wait in the replay set, delayed ones that fell due wait where they take less memory.
+pub(super) const REPLAY_PULL: usize = 1_000;
+
+/// What became of an entry.
+#[derive(PartialEq, Eq)]
+enum Outcome {
+    /// It is done with for now: sent, held, delayed or acknowledged.
+    Taken,
+    /// No consumer can take it now.
+    Refused,
+}
+
+impl Subscriptions {
+    /// Gives consumers what is there for them, and lets go of runs that all subscriptions have passed.
+    pub(crate) fn dispatch_due(&mut self, cx: &Context<'_>) {
+        if !self.by_name.active().any(|s| s.due) {
+            return;
+        }
+        if self.throttle.is_limited() {
+            // In turns, also those that wait for the rate, or the first one by name, or the busiest, would use up what all may have.
+            let takes_part = |s: &&mut Subscription| s.due || s.resumes_at.is_some();
+            let mut due: Vec<_> = self.by_name.active_mut().filter(takes_part).collect();
+            let next = due.partition_point(|s| self.served_last.as_ref().is_some_and(|last| s.name <= *last));
+            due.rotate_left(next);
+            for subscription in due {
+                let before = subscription.counters.out.messages;
+                subscription.dispatch(cx, &mut self.runs, &mut self.throttle);
+                if subscription.counters.out.messages > before {
+                    self.served_last = Some(subscription.name.clone());
+                }
+            }
+        } else {
+            for subscription in self.by_name.active_mut().filter(|s| s.due) {
+                subscription.dispatch(cx, &mut self.runs, &mut self.throttle);
+            }
+        }
+        self.by_name.park_blocked(cx);
+        self.release_runs();
+    }
+
+    pub(crate) fn release_runs(&mut self) {
+        self.runs.release(self.by_name.slowest().streamed);
+    }
+}
+
+impl Subscription {
+    /// What was published before has expired for this subscription. Only a durable one has a backlog that expires, and what it
+    /// was set back to has as much time as what is published now.
+    fn expired_before_ms(&self, cx: &Context<'_>) -> u64 {
+        let ttl = cx.topic.policies.message_ttl.filter(|_| self.durability.is_some());
+        let before = ttl.map_or(0, |ttl| expired_before_ms(ttl, cx.now_ms));
+        if before < self.set_at_ms { 0 } else { before }
+    }
+
+    fn has_expired(&self, entry: &Entry, cx: &Context<'_>) -> bool {
+        let before = self.expired_before_ms(cx);
+        before > 0 && cx.topic.ages.span(cx.ledgers(), entry.position, cx.now_ms).time_of(entry) < before
+    }
+
+    /// Sends what can be sent, and at the rates of this subscription and of all together may be.
+    fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
+        (self.due, self.resumes_at) = (false, None);
+        self.pass_cut_off(cx);
+        if self.consumers.is_empty() {
+            self.is_blocked = true;
+            return;
+        }
+        let sent_before = (self.counters.out.messages, self.counters.out.bytes);
+        self.allowance = self.throttle.allows(cx.now).and(shared.allows(cx.now));
+        while !self.allowance.is_spent() {
+            self.pull_due(cx);
+            let progress = match self.dispatcher.want() {
+                Want::Nothing => {
+                    // Where nothing is stored, each entry must be dropped for it.
+                    self.is_blocked = cx.topic.log.is_stored();
+                    false
+                }
+                Want::Replay(positions) => self.dispatch_replay(&positions, cx),
+                Want::New => self.dispatch_new(cx, runs),
+            };
+            if !progress {
+                break;
+            }
+        }
+        self.reads.release(self.read_position);
+        if self.throttle.is_limited() || shared.is_limited() {
+            let sent = &self.counters.out;
+            let (messages, bytes) = (sent.messages - sent_before.0, sent.bytes - sent_before.1);
+            self.throttle.spend(messages, bytes, cx.now);
+            shared.spend(messages, bytes, cx.now);
+            let opens_at = self.throttle.opens_at().max(shared.opens_at());
+            self.resumes_at = Some(opens_at).filter(|_| self.allowance.is_spent());
+        }
+        if !cx.topic.log.is_stored() {
+            self.drop_rest(cx);
+        }
+        if cx.topic.terminated && self.backlog(cx.ledgers()) == 0 {
+            self.consumers.values_mut().for_each(super::consumer::Consumer::send_end_of_topic);
+        }
+    }
+
+    /// Nothing is stored: what no consumer could take now is lost.
+    fn drop_rest(&mut self, cx: &Context<'_>) {
+        let Some(last) = cx.ledgers().last_confirmed() else { return };
+        let first = match self.dispatcher.tracks_entries() {
+            // What was delivered is acknowledged already.
+            true => self.first_position(cx.ledgers()),
+            false => self.read_position,
+        };
+        for entry in cx.topic.cache.run_from(first).filter(|entry| !self.cursor.is_acked(entry.position)) {
+            self.counters.dropped.add(u64::from(entry.summary.num_messages), entry.bytes.len());
+        }
+        self.pass_over(last, cx.ledgers());
+        self.due = false;
+    }
+
+    /// Moves delayed entries that fell due into the replay set, some at a time: millions may fall due together.
+    fn pull_due(&mut self, cx: &Context<'_>) {
+        while self.dispatcher.replay_len() < REPLAY_PULL
+            && let Some((position, tag)) = self.delayed.pop_due(cx.now_ms)
+        {
+            if !self.cursor.is_acked(position) {
+                self.dispatcher.replay(position, tag);
+            }
+        }
+    }
+
+    fn dispatch_replay(&mut self, positions: &[Position], cx: &Context<'_>) -> bool {
+        let Some(source) = &cx.source else { return false };
+        let mut progress = false;
+        for (n, &position) in positions.iter().enumerate() {
+            if self.allowance.is_spent() {
+                return progress;
+            }
+            if self.cursor.is_acked(position) {
+                self.dispatcher.acked(position);
+                progress = true;
+                continue;
+            }
+            let found = cx.topic.cache.get(position).or_else(|| self.reads.replayed(position)).cloned();
+            let Some(entry) = found else {
+                // Nothing later may be offered before it: it could be of the same key.
+                let missing = |p: &&Position| cx.topic.cache.get(**p).is_none();
+                self.reads.read_replay(positions[n..].iter().filter(missing).copied().collect(), source);
+                return progress;
+            };
+            if self.give(&entry, cx) == Outcome::Refused {
+                return progress;
+            }
+            self.reads.forget(position);
+            progress = true;
+        }
+        progress
+    }
+
+    /// True when entries were taken and the dispatcher should be asked again.
+    fn dispatch_new(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
+        let mut progress = false;
+        while !self.allowance.is_spent() {
+            if let Some(compacted) = cx.compacted.as_ref().filter(|c| self.reads_from(c)) {
+                match self.dispatch_compacted(compacted, cx) {
+                    true => progress = true,
+                    false => return progress,
+                }
+                continue;
+            }
+            if let Some(last) = cx.ledgers().expired().filter(|last| self.read_position <= *last) {
+                self.skip_expired(last, cx);
+                continue;
+            }
+            let Some(source) = cx.source.as_ref().filter(|source| self.read_position <= source.up_to) else {
+                return progress;
+            };
+            if self.cursor.is_acked(self.read_position) {
+                self.read_position = after(self.read_position);
+                continue;
+            }
+            if self.stream(source.up_to, cx, runs) {
+                progress = true;
+                continue;
+            }
+            // The position may lie before the cache with no entry between, as in a topic that was empty.
+            let cached = |position| cx.topic.cache.at_or_after(position);
+            let entry = match cached(self.read_position)
+                .or_else(|| cached(cx.ledgers().valid_from(self.read_position)))
+            {
+                Some(entry) => entry.clone(),
+                None => match self.reads.ahead(self.read_position, source) {
+                    Ahead::Entry(entry) => entry,
+                    Ahead::Wait => return progress,
+                    Ahead::NothingUpTo(last) => {
+                        self.read_position = after(last);
+                        continue;
+                    }
+                },
+            };
+            if entry.position > source.up_to || self.give(&entry, cx) == Outcome::Refused {
+                return progress;
+            }
+            self.read_position = after(entry.position);
+            progress = true;
+        }
+        progress
+    }
+
+    /// Sends neighbouring entries as one, if none of them needs a look of its own: not acknowledged in part, not given back
+    /// before, not too old, not filtered, and to the one consumer that receives. False if the next entry may need one.
+    fn stream(&mut self, up_to: Position, cx: &Context<'_>, runs: &mut Runs) -> bool {
+        let (is_filtered, from) =
+            (cx.topic.policies.filter_by_properties && filter::filters(&self.properties), self.read_position);
+        let is_filtered = is_filtered || !self.key_shared.ranges.is_empty();
+        if self.read_compacted || is_filtered || self.departing.len() > 0 {
+            return false;
+        }
+        let expired_before_ms = self.expired_before_ms(cx);
+        let Some((id, permits)) = self.dispatcher.stream_from(from) else { return false };
+        let permits = permits.min(self.allowance.messages);
+        let Some(consumer) = self.consumers.get_mut(&id) else { return false };
+        if !self.cursor.is_untouched_from(from) {
+            return false;
+        }
+        let client = Arc::clone(&consumer.client);
+        let Some(taker) = client.runs() else { return false };
+        // Asked before as well as after: of a connection with many consumers each would send a whole piece until it knows.
+        if !client.takes_more() {
+            self.dispatcher.set_writable(id, false);
+            return false;
+        }
+        let (form, consumer_id) = (taker.form(), consumer.key.consumer_id);
+        let to = Addressee { form, consumer_id, epoch: consumer.epoch, partition: cx.topic.partition };
+        let wanted = Wanted { from, to, permits, expired_before_ms };
+        let Some(run) = runs.at(&wanted, &cx.topic.cache, taker) else { return false };
+        let is_old = run.oldest_ms < expired_before_ms;
+        let Some(piece) = run.piece(from, permits).filter(|piece| !is_old && piece.last <= up_to) else {
+            return false;
+        };
+        consumer.delivered(&piece, cx.now_ms);
+        taker.deliver_run(&piece.encoded, piece.entries);
+        self.dispatcher.streamed(piece.messages);
+        if !client.takes_more() {
+            self.dispatcher.set_writable(id, false);
+        }
+        self.counters.out.add(piece.messages, piece.bytes);
+        self.allowance.spend(piece.messages, piece.bytes as u64);
+        self.counters.last_consumed_ms = cx.now_ms;
+        self.read_position = after(piece.last);
+        true
+    }
+
+    fn reads_from(&self, compacted: &Source) -> bool {
+        self.read_compacted && self.read_position <= compacted.up_to
+    }
+
+    /// The next step among what was compacted; false when it can get no further now.
+    fn dispatch_compacted(&mut self, compacted: &Source, cx: &Context<'_>) -> bool {
+        let (end, entry) = match self.reads.ahead(self.read_position, compacted) {
+            Ahead::Wait => return false,
+            Ahead::NothingUpTo(last) => (after(last), None),
+            Ahead::Entry(entry) => (entry.position, Some(entry)),
+        };
+        self.pass_compacted_out(end, cx);
+        let Some(entry) = entry else {
+            self.read_position = end;
+            return true;
+        };
+        let is_due = !self.cursor.is_acked(entry.position);
+        if self.give(&entry, cx) == Outcome::Refused {
+            return false;
+        }
+        self.given_before_all |= is_due && cx.ledgers().is_before_all(entry.position.ledger_id);
+        self.read_position = after(entry.position);
+        true
+    }
+
+    /// Moves on over entries that retention has removed. Only readers, and cursors that were set back, stand before them.
+    fn skip_expired(&mut self, last: Position, cx: &Context<'_>) {
+        if self.read_compacted {
+            self.pass_compacted_out(after(last), cx);
+            self.read_position = after(last);
+        } else {
+            self.pass_over(last, cx.ledgers());
+        }
+        if let Some(durability) = &mut self.durability {
+            durability.changed(None, cx.now);
+        }
+    }
+
+    /// What compaction has removed will never be acknowledged.
+    fn pass_compacted_out(&mut self, end: Position, cx: &Context<'_>) {
+        if cx.ledgers().is_before_all(end.ledger_id) {
+            return;
+        }
+        if !self.given_before_all {
+            self.cursor.wait_before_all(false, cx.ledgers());
+        }
+        if !cx.ledgers().is_before_all(self.cursor.mark_delete().ledger_id) {
+            self.cursor.pass_over(self.read_position, end, cx.ledgers());
+        }
+    }
+
+    fn give(&mut self, entry: &Entry, cx: &Context<'_>) -> Outcome {
+        let position = entry.position;
+        if self.cursor.is_acked(position) {
+            return Outcome::Taken;
+        }
+        if entry.summary.marker_type.is_some() {
+            self.ack_entry(position, cx);
+            return Outcome::Taken;
+        }
+        if !self.read_compacted && self.has_expired(entry, cx) {
+            self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
+            self.counters.last_expire_ms = cx.now_ms;
+            self.ack_entry(position, cx);
+            return Outcome::Taken;
+        }
+        if !self.is_of_wanted_keys(entry) {
+            // What a reader does not want is done with; what the consumer of a subscription does not is for the next one.
+            if self.durability.is_none() {
+                self.ack_entry(position, cx);
+            }
+            return Outcome::Taken;
+        }
+        let entry = &*entry.for_pulsar();
+        if self.filters_out(entry, cx) {
+            self.ack_entry(position, cx);
+            return Outcome::Taken;
+        }
+        let tag = tag(self.kind, self.key_shared.routing, &entry.summary);
+        if self.dispatcher.tracks_entries()
+            && cx.topic.policies.delayed_delivery
+            && let Some(at) = entry.summary.deliver_at_time
+            && at > cx.now_ms as i64
+        {
+            if self.delayed.is_full() {
+                return Outcome::Refused;
+            }
+            // A clock that was set back makes it wait anew.
+            self.dispatcher.acked(position);
+            self.delayed.push(at, position, tag, cx.now_ms);
+            return Outcome::Taken;
+        }
+        let mut ack_set = self.cursor.ack_set_of(position).unwrap_or_default();
+        if self.read_compacted
+            && let Some(left) = compaction::left_of(&entry.bytes)
+        {
+            ack_set = both(ack_set, left);
+            if ack_set.iter().all(|word| *word == 0) {
+                self.ack_entry(position, cx);
+                return Outcome::Taken;
+            }
+        }
+        match self.judge(entry, tag, &ack_set, cx) {
+            Verdict::Deliver => {}
+            Verdict::Departs => return Outcome::Taken,
+            Verdict::Waits => return Outcome::Refused,
+        }
+        let messages = match ack_set.is_empty() {
+            true => entry.summary.num_messages,
+            false => ack_set.iter().map(|word| word.count_ones()).sum(),
+        };
+        let last_chunk = entry.summary.chunk.as_ref().is_some_and(|chunk| chunk.id + 1 >= chunk.total);
+        let info = EntryInfo { position, messages: messages.max(1), tag, last_chunk };
+        match self.dispatcher.offer(&info) {
+            Offer::Refused => Outcome::Refused,
+            Offer::Held => Outcome::Taken,
+            Offer::Send { consumer, redelivery_count } => {
+                self.send(consumer, entry, redelivery_count, ack_set, info.messages, cx);
+                Outcome::Taken
+            }
+        }
+    }
+
+    /// A reader, or the consumer of an exclusive subscription, may ask for the keys of some hashes alone.
+    fn is_of_wanted_keys(&self, entry: &Entry) -> bool {
+        let ranges = &self.key_shared.ranges;
+        let hash = || {
+            tag(SubscriptionType::KeyShared, Routing::Sticky, &entry.summary).map(|hash| hash % STICKY_RANGE)
+        };
+        let is_wanted = |hash| ranges.iter().any(|(start, end)| (*start..=*end).contains(&hash));
+        ranges.is_empty() || hash().is_some_and(is_wanted)
+    }
+
+    fn filters_out(&mut self, entry: &Entry, cx: &Context<'_>) -> bool {
+        if !cx.topic.policies.filter_by_properties || !filter::filters(&self.properties) {
+            return false;
+        }
+        let rejected = filter::rejects(&self.properties, &entry.bytes);
+        let count = if rejected { &mut self.counters.rejected } else { &mut self.counters.accepted };
+        *count += u64::from(entry.summary.num_messages);
+        rejected
+    }
+
+    fn send(
+        &mut self,
+        id: ConsumerId,
+        entry: &Entry,
+        redelivery_count: u32,
+        ack_set: Vec<u64>,
+        messages: u32,
+        cx: &Context<'_>,
+    ) {
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        let delivery = Delivery {
+            consumer_id: consumer.key.consumer_id,
+            position: entry.position,
+            bytes: entry.bytes.clone(),
+            partition: cx.topic.partition,
+            redelivery_count,
+            ack_set,
+            epoch: consumer.epoch.filter(|_| self.kind.is_single()),
+        };
+        consumer.deliver(delivery, messages, cx.now_ms);
+        if !consumer.client.takes_more() {
+            self.dispatcher.set_writable(id, false);
+        }
+        self.counters.out.add(u64::from(messages), entry.bytes.len());
+        self.allowance.spend(u64::from(messages), entry.bytes.len() as u64);
+        if redelivery_count > 0 {
+            self.counters.redelivered.add(u64::from(messages), entry.bytes.len());
+        }
+        self.counters.last_consumed_ms = cx.now_ms;
+        if !cx.topic.log.is_stored() {
+            self.ack_entry(entry.position, cx);
+        }
+    }
+}
+
+/// The messages of a batch that are in both sets; an empty one stands for all.
+fn both(acks_left: Vec<u64>, left: Vec<u64>) -> Vec<u64> {
+    match acks_left.is_empty() {
+        true => left,
+        false => left.iter().zip(acks_left).map(|(left, acks_left)| left & acks_left).collect(),
+    }
+}

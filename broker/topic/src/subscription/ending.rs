@@ -1,0 +1,60 @@
+//! How far subscriptions are from the end of a topic that takes no more messages.
+
+use std::time::Duration;
+
+use super::state::Subscription;
+use super::{Context, Subscriptions};
+use crate::base::Base;
+use crate::error::TopicError;
+
+/// A reader that comes back is sent the last entry that it has read, drops it, and never acknowledges it. After this time it is
+/// taken to be such a one.
+const LAST_ENTRY_READ_MS: u64 = 10 * 60 * 1_000;
+
+impl Subscriptions {
+    /// Whether there is such a subscription, and it has no backlog.
+    pub(crate) fn is_at_end(&self, name: &str, base: &Base) -> bool {
+        self.find(name).is_ok_and(|subscription| subscription.backlog(base.log.ledgers()) == 0)
+    }
+
+    /// Writes what the subscription has acknowledged now, unless that is written.
+    pub(crate) async fn make_durable(&mut self, name: &str) -> Result<(), TopicError> {
+        let subscription = self.find_mut(name)?;
+        match subscription.durability.as_mut().filter(|durability| !durability.is_settled()) {
+            Some(durability) => durability.persist_now(&subscription.cursor).await,
+            None => Ok(()),
+        }
+    }
+
+    /// For how long the consumer of an Exclusive subscription has had entries, if it has not acknowledged any since it came.
+    pub(crate) fn silent_for(&self, name: &str, base: &Base) -> Option<Duration> {
+        let subscription = self.find(name).ok().filter(|subscription| subscription.kind.is_single())?;
+        let consumer = subscription.consumers.values().find(|c| c.entries_out > 0 && c.last_acked_ms == 0)?;
+        Some(Duration::from_millis(base.now_ms().saturating_sub(consumer.last_consumed_ms)))
+    }
+
+    /// Whether no subscription and no reader has anything left to read.
+    pub(crate) fn are_all_at_end(&self, base: &Base) -> bool {
+        let is_at_end = |subscription: &Subscription| match subscription.backlog(base.log.ledgers()) {
+            0 => true,
+            1 if subscription.durability.is_none() => {
+                let sent_ms = subscription.counters.last_consumed_ms;
+                sent_ms > 0 && base.now_ms() >= sent_ms + LAST_ENTRY_READ_MS
+            }
+            _ => false,
+        };
+        self.by_name.values().all(is_at_end)
+    }
+}
+
+impl Subscription {
+    /// Acknowledges the chunks that can never become a message.
+    pub(super) fn pass_cut_off(&mut self, cx: &Context<'_>) {
+        let Some(first) = cx.topic.cut_off else { return };
+        let list = cx.ledgers();
+        let backwards = std::iter::successors(list.last_confirmed(), |position| list.previous(*position));
+        for position in backwards.take_while(|position| *position >= first) {
+            self.ack_entry(position, cx);
+        }
+    }
+}

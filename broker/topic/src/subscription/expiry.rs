@@ -1,0 +1,143 @@
+//! What of backlogs, and which subscriptions, are too old.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
+use magnetar_proto::ids::Position;
+
+use super::Subscriptions;
+use super::state::Subscription;
+use crate::base::Base;
+use crate::delivery::after;
+use crate::error::TopicError;
+use crate::request::Name;
+use crate::upkeep::millis;
+
+/// A cursor records that it is unused after this part of the expiry time, so that a crash does not restart the clock. Consumers that
+/// reconnect sooner cause no write.
+const RECORDED_AFTER_PART: u32 = 8;
+
+impl Subscriptions {
+    fn durable(&self) -> impl Iterator<Item = &Subscription> {
+        self.by_name.values().filter(|s| s.durability.is_some())
+    }
+
+    /// The mark-delete position of the durable subscription that is farthest behind.
+    pub(crate) fn slowest_mark(&self) -> Option<MarkDelete> {
+        self.durable().map(|s| s.cursor.mark_delete()).min()
+    }
+
+    /// The first entry that some durable subscription has not acknowledged, of those whose backlog may expire now.
+    pub(crate) fn first_unacked(&self, base: &Base) -> Option<Position> {
+        let (list, now_ms) = (base.log.ledgers(), base.now_ms());
+        let expiring = self.durable().filter(|s| s.spared_until(base) <= now_ms);
+        let first = expiring.map(|s| list.next_after(s.cursor.mark_delete())).min()?;
+        list.last_confirmed().filter(|last| first <= *last).map(|_| first)
+    }
+
+    /// When the backlog of the next subscription may expire that was set back not long ago.
+    pub(crate) fn next_spared(&self, base: &Base) -> Option<Duration> {
+        let now_ms = base.now_ms();
+        let until = self.durable().map(|s| s.spared_until(base)).filter(|until| *until > now_ms).min()?;
+        Some(base.now() + Duration::from_millis(until - now_ms))
+    }
+
+    /// Those whose backlog may not expire yet.
+    pub(crate) fn spared(&self, base: &Base) -> BTreeSet<Name> {
+        let now_ms = base.now_ms();
+        let spared = self.by_name.values().filter(|s| s.spared_until(base) > now_ms);
+        spared.map(|s| s.name.clone()).collect()
+    }
+
+    /// Acknowledges everything up to `last` for every durable subscription but those named.
+    pub(crate) fn expire_up_to(&mut self, last: Position, spared: &BTreeSet<Name>, base: &Base) {
+        let expiring = |s: &&mut Subscription| s.durability.is_some() && !spared.contains(&s.name);
+        for subscription in self.by_name.values_mut().filter(expiring) {
+            let expired = subscription.pass_over(last, base.log.ledgers());
+            if expired == 0 {
+                continue;
+            }
+            subscription.counters.expired.add(expired, 0);
+            subscription.counters.last_expire_ms = base.now_ms();
+            if let Some(durability) = &mut subscription.durability {
+                durability.changed(None, base.now());
+            }
+        }
+    }
+
+    /// When the next subscription expires at this age, or is due for [`Self::record_unused`]; `now` if that is overdue.
+    pub(crate) fn next_unused_for(&self, age: Duration, now: Duration, base: &Base) -> Option<Duration> {
+        let now_ms = base.now_ms();
+        let left = |subscription: &Subscription| {
+            let unused = Duration::from_millis(now_ms.saturating_sub(subscription.unused_since_ms()?));
+            let is_recorded = subscription.durability.as_ref()?.is_recorded_as_unused();
+            Some(now + if is_recorded { age } else { age / RECORDED_AFTER_PART }.saturating_sub(unused))
+        };
+        self.durable().filter_map(left).min()
+    }
+
+    /// Records in their cursors since when subscriptions have been unused that have not reached this age yet.
+    pub(crate) async fn record_unused(&mut self, age: Duration, now_ms: u64) -> Result<(), TopicError> {
+        for subscription in self.by_name.values_mut() {
+            let Some(since_ms) = subscription.unused_since_ms() else { continue };
+            let is_due =
+                (millis(age / RECORDED_AFTER_PART)..millis(age)).contains(&now_ms.saturating_sub(since_ms));
+            if let Some(durability) =
+                subscription.durability.as_mut().filter(|found| is_due && !found.is_recorded_as_unused())
+            {
+                durability.record_unused(Some(since_ms), &subscription.cursor).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes that record back before a consumer joins: after a crash it would expire a subscription that was in use.
+    pub(super) async fn record_use(&mut self, name: &str) -> Result<(), TopicError> {
+        let Some(subscription) = self.by_name.get_mut(name) else { return Ok(()) };
+        match subscription.durability.as_mut().filter(|durability| durability.is_recorded_as_unused()) {
+            Some(durability) => durability.record_unused(None, &subscription.cursor).await,
+            None => Ok(()),
+        }
+    }
+
+    /// After a load, consumers get time to come back before their subscriptions expire at this age.
+    pub(crate) fn give_time_to_return(&mut self, age: Duration, now_ms: u64) {
+        let all = self.by_name.values_mut().filter_map(|subscription| subscription.durability.as_mut());
+        all.for_each(|durability| durability.give_time_to_return(age, now_ms));
+    }
+
+    /// Those that have had no consumer for that long.
+    pub(crate) fn unused_for(&self, age: Duration, base: &Base) -> Vec<Name> {
+        let now_ms = base.now_ms();
+        let is_over = |subscription: &&Subscription| {
+            let since = subscription.unused_since_ms();
+            since.is_some_and(|since| u128::from(now_ms.saturating_sub(since)) >= age.as_millis())
+        };
+        self.durable().filter(is_over).map(|subscription| subscription.name.clone()).collect()
+    }
+
+    /// Whether any subscription has something left to get.
+    pub(crate) fn have_backlog(&self, list: &LedgerList) -> bool {
+        self.by_name.values().any(|subscription| subscription.backlog(list) > 0)
+    }
+}
+
+impl Subscription {
+    /// What it was set back to gets as much time as what was published then.
+    fn spared_until(&self, base: &Base) -> u64 {
+        base.policies.expiry().map_or(0, |age| self.set_at_ms.saturating_add(millis(age)))
+    }
+
+    /// Acknowledges everything up to `last`. Answers how many entries of the backlog that were.
+    pub(super) fn pass_over(&mut self, last: Position, list: &LedgerList) -> u64 {
+        let before = self.backlog(list);
+        self.cursor.ack_cumulative(last, None, list);
+        self.dispatcher.acked_up_to(last);
+        if self.read_position <= last {
+            self.read_position = after(last);
+        }
+        self.due = true;
+        before.saturating_sub(self.backlog(list))
+    }
+}

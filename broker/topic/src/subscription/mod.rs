@@ -1,0 +1,285 @@
+//! Subscriptions and their consumers: who gets which entry, and what was acknowledged.
+
+mod ack;
+mod changing;
+mod consumer;
+mod dead_letter;
+mod delayed;
+mod dispatching;
+mod durability;
+mod ending;
+mod expiry;
+mod filter;
+mod seek;
+mod state;
+mod stats;
+mod storing;
+mod subscribing;
+mod table;
+mod why;
+
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
+use magnetar_proto::ids::Position;
+
+pub(super) use dead_letter::Departed as DeadLetter;
+pub use dead_letter::{Returned, StoreElsewhere, notes as dead_letter_notes, returned};
+pub use durability::AckWaiter;
+pub(super) use durability::{Durability, Stored};
+pub(super) use filter::{filters, rejects};
+use state::Subscription;
+pub(super) use stats::Begin;
+pub(super) use storing::{take_over_cursors, take_up_cursor};
+
+use super::base::Base;
+use super::client::{Attached, ConnectionId};
+use super::delivery::{ReadDone, Runs, Source};
+use super::departed::Leaving;
+use super::rates::{Shared, Throttle};
+use super::request::{ConsumerKey, Name};
+use crate::dispatch::ConsumerId;
+use crate::policies::Rate;
+
+/// What subscriptions borrow from their topic while they work.
+pub(super) struct Context<'a> {
+    pub(super) topic: &'a Base,
+    /// `None` while nothing is durable.
+    pub(super) source: Option<Source>,
+    /// What was compacted, for those who read it so; `None` while nothing was.
+    pub(super) compacted: Option<Source>,
+    pub(super) now: Duration,
+    pub(super) now_ms: u64,
+}
+
+impl Context<'_> {
+    fn ledgers(&self) -> &LedgerList {
+        self.topic.log.ledgers()
+    }
+}
+
+pub(super) struct Subscriptions {
+    by_name: table::Table,
+    consumers: HashMap<ConsumerKey, (Name, ConsumerId)>,
+    next_consumer: u64,
+    next_serial: u32,
+    /// The rate at which each consumer may subscribe, by its address and name.
+    subscribing: HashMap<String, Throttle>,
+    /// The rate of all subscriptions together.
+    throttle: Throttle,
+    /// The one that was sent something last at that rate.
+    served_last: Option<Name>,
+    runs: Runs,
+}
+
+impl Subscriptions {
+    pub(super) fn new(base: &Base) -> Self {
+        Subscriptions {
+            by_name: table::Table::default(),
+            consumers: HashMap::new(),
+            next_consumer: 0,
+            next_serial: 0,
+            subscribing: HashMap::new(),
+            throttle: Throttle::default(),
+            served_last: None,
+            runs: Runs::new(base.env.tail_budget.clone()),
+        }
+    }
+
+    /// Holds all of them together to a rate, and to that of others as well.
+    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
+        self.throttle.set(rate);
+        self.throttle.share(shared);
+    }
+
+    /// The rate of all together, which holds for those who read by index as well.
+    pub(super) fn rate(&mut self) -> &mut Throttle {
+        &mut self.throttle
+    }
+
+    /// Acts on the topic's policies from now on.
+    pub(super) fn set_policies(&mut self, base: &Base, other_dead_letters: bool) {
+        self.subscribing.clear();
+        let (limits, list) = (base.dispatch_limits(), base.log.ledgers());
+        for subscription in self.by_name.values_mut() {
+            subscription.dispatcher.set_limits(limits);
+            subscription.throttle.set(base.policies.subscription_dispatch_rate);
+            if other_dead_letters {
+                subscription.recall_departures(list);
+            }
+            subscription.due = true;
+        }
+    }
+
+    /// Any consumer is connected.
+    pub(super) fn is_used(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_name.len() == 0
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some()
+    }
+
+    pub(super) fn names(&self) -> Vec<Name> {
+        let mut names: Vec<_> = self.by_name.values().map(|s| s.name.clone()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    pub(super) fn has_consumers(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|subscription| !subscription.consumers.is_empty())
+    }
+
+    pub(super) fn mark_delete(&self, name: &str) -> Option<MarkDelete> {
+        self.by_name.get(name).map(|subscription| subscription.cursor.mark_delete())
+    }
+
+    /// The subscription of a consumer.
+    pub(super) fn of(&self, key: ConsumerKey) -> Option<&Name> {
+        self.consumers.get(&key).map(|(name, _)| name)
+    }
+
+    pub(super) fn on_entries(&mut self) {
+        self.by_name.active_mut().for_each(|subscription| subscription.due = true);
+    }
+
+    /// Something else than new entries has happened after which dispatch may get further.
+    pub(super) fn wake(&mut self) {
+        self.by_name.values_mut().for_each(|subscription| subscription.due = true);
+    }
+
+    pub(super) fn flow(&mut self, key: ConsumerKey, permits: u32, cx: &Context<'_>) {
+        self.with_consumer(key, |subscription, id| subscription.flow(id, permits, cx));
+    }
+
+    pub(super) fn redeliver(
+        &mut self,
+        key: ConsumerKey,
+        ids: &[Position],
+        epoch: Option<u64>,
+        cx: &Context<'_>,
+    ) {
+        self.with_consumer(key, |subscription, id| subscription.redeliver(id, ids, epoch, cx));
+    }
+
+    pub(super) fn on_writable(&mut self, connection: ConnectionId) {
+        for key in self.keys_of(connection) {
+            self.with_consumer(key, |subscription, id| {
+                subscription.dispatcher.set_writable(id, true);
+                subscription.due = true;
+            });
+        }
+    }
+
+    pub(super) fn on_connection_closed(&mut self, connection: ConnectionId, cx: &Context<'_>) {
+        self.keys_of(connection).into_iter().for_each(|key| self.remove_consumer(key, cx));
+    }
+
+    pub(super) fn on_read(&mut self, done: ReadDone, cx: &Context<'_>) {
+        if let Some(subscription) = self.by_name.get_mut(&done.subscription) {
+            for gone in subscription.reads.on_done(done, cx.now) {
+                subscription.ack_entry(gone, cx);
+            }
+            subscription.due = true;
+        }
+    }
+
+    pub(super) fn on_departed(&mut self, letter: DeadLetter, cx: &Context<'_>) {
+        if let Some(subscription) = self.by_name.get_mut(letter.subscription()) {
+            subscription.on_departed(letter, cx);
+        }
+    }
+
+    /// The next moment at which something is to be done.
+    pub(super) fn deadline(&self, base: &Base) -> Option<Duration> {
+        let (now, now_ms) = (base.now(), base.now_ms());
+        self.by_name.active().filter_map(|subscription| subscription.deadline(now, now_ms)).min()
+    }
+
+    /// Lets time pass.
+    pub(super) fn on_timer(&mut self, cx: &Context<'_>) {
+        self.by_name.retain_active(|subscription| subscription.forsaken_at.is_none_or(|at| cx.now < at));
+        for subscription in self.by_name.active_mut() {
+            if subscription.deadline(cx.now, cx.now_ms).is_some_and(|at| at <= cx.now) {
+                subscription.on_timer(cx);
+            }
+        }
+    }
+
+    /// Takes a consumer out; unknown keys change nothing.
+    pub(super) fn remove_consumer(&mut self, key: ConsumerKey, cx: &Context<'_>) {
+        let Some((name, id)) = self.consumers.remove(&key) else { return };
+        if let Some(subscription) = self.by_name.get_mut(&name) {
+            subscription.remove_consumer(id, cx);
+        }
+        self.drop_if_forsaken(&name);
+    }
+
+    /// A subscription that is not durable ends with its last consumer.
+    fn drop_if_forsaken(&mut self, name: &Name) {
+        if self.by_name.get(name).is_some_and(|s| s.durability.is_none() && s.consumers.is_empty()) {
+            self.by_name.remove(name);
+        }
+    }
+
+    /// Sends all consumers of a subscription away.
+    fn disconnect_consumers(&mut self, name: &str, cx: &Context<'_>) {
+        self.take_consumers(name, cx).iter().for_each(|client| client.send_away(None));
+    }
+
+    /// Lets go of all consumers; they are yet to be told.
+    pub(super) fn take_clients(&mut self, cx: &Context<'_>) -> Vec<Leaving> {
+        self.names().iter().flat_map(|name| self.take_consumers(name, cx)).collect()
+    }
+
+    /// Forgets all consumers of a subscription; they are yet to be told.
+    fn take_consumers(&mut self, name: &str, cx: &Context<'_>) -> Vec<Leaving> {
+        let Some(subscription) = self.by_name.get_mut(name) else { return Vec::new() };
+        let clients: Vec<Leaving> =
+            subscription.consumers.values().map(consumer::Consumer::leaving).collect();
+        for id in subscription.consumers.keys().copied().collect::<Vec<_>>() {
+            subscription.remove_consumer(id, cx);
+        }
+        for Leaving { attached, client } in &clients {
+            if let Attached::Consumer(consumer_id) = *attached {
+                self.consumers.remove(&ConsumerKey { connection: client.connection(), consumer_id });
+            }
+        }
+        clients
+    }
+
+    /// The lowest mark-delete that a crash would fall back to; `None` without durable subscriptions.
+    pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
+        self.by_name.values().filter_map(|s| s.durability.as_ref()).map(Durability::durable_mark_delete).min()
+    }
+
+    /// Whether the marks of durable subscriptions tell what is needed: there are some, and no reader without one is behind.
+    pub(super) fn are_marks_all(&self, list: &LedgerList) -> bool {
+        let is_behind = |s: &Subscription| s.durability.is_none() && s.backlog(list) > 0;
+        let mut all = self.by_name.values();
+        all.clone().any(|s| s.durability.is_some()) && !all.any(is_behind)
+    }
+
+    /// Up to where all connected consumers have acknowledged. The others read from bookies when they come back.
+    /// `None`: none is connected.
+    pub(super) fn acknowledged_by_present(&mut self) -> Option<MarkDelete> {
+        self.by_name.slowest().mark_delete
+    }
+
+    fn keys_of(&self, connection: ConnectionId) -> Vec<ConsumerKey> {
+        self.consumers.keys().filter(|key| key.connection == connection).copied().collect()
+    }
+
+    fn with_consumer(&mut self, key: ConsumerKey, f: impl FnOnce(&mut Subscription, ConsumerId)) {
+        if let Some((name, id)) = self.consumers.get(&key)
+            && let Some(subscription) = self.by_name.get_mut(name)
+        {
+            f(subscription, *id);
+        }
+    }
+}

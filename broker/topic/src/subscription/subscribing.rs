@@ -1,0 +1,424 @@
+//! Consumers join subscriptions, which are made for the first one and deleted on demand.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
+use magnetar_broker_log::managed_ledger::MarkDelete;
+use magnetar_proto::ids::{LedgerId, Position};
+
+use super::consumer::Consumer;
+use super::dead_letter::Departing;
+use super::delayed::Delayed;
+use super::durability::Durability;
+use super::state::{Counters, Subscription, dispatcher};
+use super::storing::take_up_cursor;
+use super::{Context, Subscriptions};
+use crate::base::Base;
+use crate::compaction::Compacted;
+use crate::delivery::{Finder, Reads};
+use crate::dispatch::{ConsumerId, ConsumerSpec, JoinError};
+use crate::error::{Holder, TopicError};
+use crate::rates::{Allowance, Throttle};
+use crate::request::{
+    ConsumerKey, InitialPosition, KeySharedPolicy, Name, StartPosition, Subscribe, SubscriptionType,
+};
+use crate::timestamp::iso8601;
+
+/// Subscriptions of a topic: each costs a cursor in memory and, if durable, a ledger.
+const SUBSCRIPTIONS_MAX: usize = 10_000;
+
+/// Those that have subscribed lately, of a topic with a rate for that. With more, the ones that may again are forgotten.
+const CONSUMERS_REMEMBERED: usize = 10_000;
+
+/// Length of a consumer name made up here.
+const CONSUMER_NAME_CHARS: usize = 10;
+
+impl Subscriptions {
+    pub(crate) async fn subscribe(
+        &mut self,
+        mut request: Subscribe,
+        base: &mut Base,
+        compacted: Option<&Compacted>,
+    ) -> Result<(), TopicError> {
+        if let Some(name) = self.of(request.key) {
+            if **name == *request.subscription {
+                return Ok(());
+            }
+            self.remove_consumer(request.key, &base.context(None));
+        }
+        check(&request, base)?;
+        if !base.log.is_stored() {
+            // It begins with what comes next, and nothing is kept of it.
+            (request.durable, request.start, request.rollback) = (false, None, None);
+            request.initial_position = InitialPosition::Latest;
+        }
+        self.may_subscribe(&request, base)?;
+        let name: Name = Arc::from(request.subscription.as_str());
+        let compacted = compacted.filter(|_| request.read_compacted);
+        self.ensure_subscription(&name, &request, base, compacted).await?;
+        self.record_use(&name).await?;
+        let joined = self.join(&name, request, base);
+        if joined.is_err() {
+            self.drop_if_forsaken(&name);
+        }
+        joined
+    }
+
+    /// Holds to the rate at which one consumer may subscribe.
+    fn may_subscribe(&mut self, request: &Subscribe, base: &Base) -> Result<(), TopicError> {
+        let (rate, now) = (base.policies.subscribe_rate, base.now());
+        if !rate.is_limited() {
+            return Ok(());
+        }
+        if self.subscribing.len() >= CONSUMERS_REMEMBERED {
+            self.subscribing.retain(|_, throttle| throttle.opens_at() + rate.period > now);
+        }
+        let host = request.client.address().rsplit_once(':').map_or("", |(host, _)| host);
+        let name = request.consumer_name.as_deref().unwrap_or_default();
+        let throttle = self.subscribing.entry(format!("{host} {name}")).or_default();
+        throttle.set(rate);
+        if throttle.allows(now).is_spent() {
+            let text = format!(
+                "consumer '{name}' has subscribed as often as the policies allow in {} s",
+                rate.period.as_secs()
+            );
+            return Err(TopicError::NotAllowed(text));
+        }
+        throttle.spend(1, 0, now);
+        Ok(())
+    }
+
+    async fn ensure_subscription(
+        &mut self,
+        name: &Name,
+        request: &Subscribe,
+        base: &mut Base,
+        compacted: Option<&Compacted>,
+    ) -> Result<(), TopicError> {
+        if let Some(existing) = self.by_name.get(name) {
+            if existing.durability.is_some() != request.durable {
+                let not = if request.durable { "not " } else { "" };
+                let text = format!("subscription '{name}' exists and is {not}durable");
+                return Err(TopicError::NotAllowed(text));
+            }
+            return Ok(());
+        }
+        let initial = match request.initial_position {
+            InitialPosition::Latest => StartPosition::Latest,
+            InitialPosition::Earliest => StartPosition::Earliest,
+        };
+        if !request.durable {
+            let start = request.start.clone().unwrap_or(initial);
+            let cursor = match request.rollback {
+                Some(back) => Cursor::new(mark_by_age(base, back).await?),
+                None => cursor_at(base, &start, compacted),
+            };
+            self.insert(name, cursor, None, request.properties.clone(), request.kind, base)
+        } else if request.create_missing {
+            let mark = match request.rollback {
+                Some(back) => mark_by_age(base, back).await?,
+                None => cursor_at(base, &initial, compacted).mark_delete(),
+            };
+            self.create_durable(name, mark, request.properties.clone(), request.kind, base).await
+        } else {
+            Err(TopicError::SubscriptionNotFound(name.to_string()))
+        }
+    }
+
+    /// A durable subscription with everything that is there, unless there is one of this name.
+    pub(crate) async fn ensure_earliest(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
+        if self.contains(name) || !base.log.is_stored() {
+            return Ok(());
+        }
+        let mark = base.log.ledgers().earliest();
+        self.create_durable(&name.into(), mark, Default::default(), SubscriptionType::Exclusive, base).await
+    }
+
+    /// Creates a durable subscription that begins there; `Exists` if it is there.
+    pub(crate) async fn create(
+        &mut self,
+        name: &Name,
+        start: &StartPosition,
+        properties: BTreeMap<String, String>,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        base.log.stored()?;
+        if self.contains(name) {
+            return Err(TopicError::Exists(format!("subscription '{name}'")));
+        }
+        let mark = cursor_at(base, start, None).mark_delete();
+        self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
+    }
+
+    /// The cursor is durable when this returns.
+    async fn create_durable(
+        &mut self,
+        name: &Name,
+        mark: MarkDelete,
+        properties: BTreeMap<String, String>,
+        kind: SubscriptionType,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        if base.policies.subscriptions_max.is_some_and(|max| self.by_name.len() >= max as usize) {
+            let text =
+                "the topic has as many subscriptions as its policies allow; delete one, or raise the limit";
+            return Err(TopicError::NotAllowed(text.into()));
+        }
+        self.has_room()?;
+        let cursor = Cursor::new(mark);
+        let (env, config, ml) = (&base.env.managed_ledgers, &base.env.config, base.log.stored()?.name());
+        let created = CursorStore::create(env, config, ml, name, cursor.snapshot(), properties.clone());
+        let (store, cursor, properties) = match created.await {
+            Ok(store) => (store, cursor, properties),
+            Err(CursorError::Exists(_)) => take_up_cursor(base, name).await?,
+            Err(error) => return Err(TopicError::Metadata(error.to_string())),
+        };
+        let durability = Durability::new(store, cursor.mark_delete());
+        self.insert(name, cursor, Some(durability), properties, kind, base)
+    }
+
+    fn has_room(&self) -> Result<(), TopicError> {
+        if self.by_name.len() >= SUBSCRIPTIONS_MAX {
+            return Err(TopicError::NotAllowed("the topic has too many subscriptions; delete some".into()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn insert(
+        &mut self,
+        name: &Name,
+        cursor: Cursor,
+        durability: Option<Durability>,
+        properties: BTreeMap<String, String>,
+        kind: SubscriptionType,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        self.has_room()?;
+        self.next_serial += 1;
+        let key_shared = KeySharedPolicy::default();
+        let mut throttle = Throttle::default();
+        throttle.set(base.policies.subscription_dispatch_rate);
+        let subscription = Subscription {
+            began_at: Some(cursor.mark_delete()),
+            name: name.clone(),
+            kind,
+            read_compacted: false,
+            dispatcher: dispatcher(kind, &key_shared, base),
+            key_shared,
+            read_position: base.log.ledgers().next_after(cursor.mark_delete()),
+            cursor,
+            durability,
+            consumers: Default::default(),
+            reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
+            delayed: Delayed::default(),
+            departing: Departing::new(self.next_serial),
+            properties,
+            counters: Counters::new(base.now()),
+            forsaken_at: None,
+            set_at_ms: base.now_ms(),
+            given_before_all: false,
+            due: false,
+            is_blocked: false,
+            throttle,
+            allowance: Allowance::ALL,
+            resumes_at: None,
+        };
+        self.by_name.insert(subscription);
+        base.due.look = true;
+        Ok(())
+    }
+
+    fn join(&mut self, name: &Name, request: Subscribe, base: &Base) -> Result<(), TopicError> {
+        let (now, now_ms) = (base.now(), base.now_ms());
+        if base.policies.consumers_max.is_some_and(|max| self.consumers.len() >= max as usize) {
+            return Err(busy(
+                "the topic has as many consumers as its policies allow; raise maxConsumers",
+                None,
+            ));
+        }
+        let Some(subscription) = self.by_name.get_mut(name) else {
+            return Err(TopicError::SubscriptionNotFound(name.to_string()));
+        };
+        let max = base.policies.consumers_per_subscription_max;
+        if max.is_some_and(|max| subscription.consumers.len() >= max as usize) {
+            return Err(busy(
+                "the subscription has as many consumers as its policies allow; close one",
+                None,
+            ));
+        }
+        fit(subscription, &request)?;
+        let list = base.log.ledgers();
+        subscription.read_compacted =
+            request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
+        let same_policy = subscription.key_shared.routing == request.key_shared.routing
+            && subscription.key_shared.out_of_order == request.key_shared.out_of_order;
+        if subscription.consumers.is_empty() && (subscription.kind != request.kind || !same_policy) {
+            subscription.kind = request.kind;
+            subscription.key_shared = KeySharedPolicy { ranges: Vec::new(), ..request.key_shared.clone() };
+            subscription.dispatcher = dispatcher(request.kind, &subscription.key_shared, base);
+            subscription.rewind(list);
+        }
+        self.next_consumer += 1;
+        let id = ConsumerId(self.next_consumer);
+        let consumer_name: Name = match &request.consumer_name {
+            Some(given) if !given.is_empty() => Arc::from(given.as_str()),
+            _ => Arc::from(base.env.environment.random.alphanumeric(CONSUMER_NAME_CHARS)),
+        };
+        let spec = ConsumerSpec {
+            id,
+            name: consumer_name.clone(),
+            priority: request.priority,
+            ranges: request.key_shared.ranges.clone(),
+        };
+        let actions = match subscription.dispatcher.add(spec, now) {
+            Ok(actions) => actions,
+            Err(JoinError::Ranges(conflict)) => return Err(TopicError::ConsumerAssign(conflict.to_string())),
+            Err(JoinError::Busy { holder }) => {
+                return Err(taken_by(name, subscription.consumers.get(&holder)));
+            }
+        };
+        if request.kind == SubscriptionType::Exclusive {
+            subscription.key_shared.ranges.clone_from(&request.key_shared.ranges);
+        }
+        self.consumers.insert(request.key, (name.clone(), id));
+        subscription.consumers.insert(id, Consumer::new(id, consumer_name, request, now, now_ms));
+        subscription.forsaken_at = None;
+        subscription.note_active(now_ms);
+        subscription.apply(actions, list);
+        Ok(())
+    }
+
+    pub(crate) async fn unsubscribe(
+        &mut self,
+        key: ConsumerKey,
+        force: bool,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        let Some((name, id)) = self.consumers.get(&key).cloned() else {
+            return Err(TopicError::ConsumerNotFound);
+        };
+        let others = self.by_name.get(&name).is_some_and(|s| s.consumers.keys().any(|c| *c != id));
+        if others && !force {
+            return Err(busy(
+                "other consumers are connected to the subscription; close them, or force it",
+                None,
+            ));
+        }
+        self.delete_cursor(&name, base).await?;
+        self.consumers.remove(&key);
+        if let Some(subscription) = self.by_name.get_mut(&name) {
+            subscription.remove_consumer(id, &base.context(None));
+        }
+        self.forget(&name, &base.context(None));
+        (base.due.release, base.due.trim) = (true, true);
+        Ok(())
+    }
+
+    /// Deletes a subscription with its cursor; consumers are told to go. After an error nothing has changed as far
+    /// as is known, and it may be tried again.
+    pub(crate) async fn delete(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
+        self.delete_cursor(name, base).await?;
+        self.forget(name, &base.context(None));
+        (base.due.release, base.due.trim) = (true, true);
+        Ok(())
+    }
+
+    fn forget(&mut self, name: &str, cx: &Context<'_>) {
+        self.disconnect_consumers(name, cx);
+        self.by_name.remove(name);
+    }
+}
+
+/// Whether the topic takes such a consumer at all.
+fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
+    let refused = |text: String| Err(TopicError::NotAllowed(text));
+    if request.read_compacted && !base.log.is_stored() {
+        return refused(
+            "read_compacted needs a persistent topic: a non-persistent one stores nothing".into(),
+        );
+    }
+    if request.read_compacted && !request.kind.is_single() {
+        return refused("read_compacted needs an Exclusive or Failover subscription".into());
+    }
+    let types = &base.policies.subscription_types;
+    if !types.is_empty() && !types.iter().any(|allowed| allowed == request.kind.name()) {
+        return refused(format!("subscriptions of type {} are switched off by policy", request.kind.name()));
+    }
+    if crate::is_internal_cursor(&request.subscription) {
+        let name = &request.subscription;
+        return refused(format!("the name '{name}' belongs to the broker; choose another one"));
+    }
+    Ok(())
+}
+
+async fn mark_by_age(base: &mut Base, back: Duration) -> Result<MarkDelete, TopicError> {
+    let since = base.now_ms().saturating_sub(back.as_millis() as u64);
+    let (first, list) = (Finder::of(base)?.find_by_time(since).await?, base.log.ledgers());
+    Ok(first.map_or(list.latest(), |position| list.mark_before(position)))
+}
+
+/// A cursor after which the wanted entry is the next one. With `compacted`, that may be one which is there only.
+pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&Compacted>) -> Cursor {
+    let list = base.log.ledgers();
+    let only_compacted =
+        |at: Position| compacted.is_some_and(|c| at <= c.horizon()) && list.get(at.ledger_id).is_none();
+    match start {
+        StartPosition::Earliest if compacted.is_some() => Cursor::new(MarkDelete::before(LedgerId(0))),
+        StartPosition::Earliest => Cursor::new(list.earliest()),
+        StartPosition::Latest => {
+            let horizon = compacted.map(|compacted| MarkDelete::after(compacted.horizon()));
+            Cursor::new(horizon.map_or(list.latest(), |horizon| horizon.max(list.latest())))
+        }
+        StartPosition::At { position, ack_set } => {
+            let mark = match only_compacted(*position) {
+                true => MarkDelete { ledger_id: position.ledger_id, entry: position.entry_id.prev() },
+                false if compacted.is_some() => list.clamp(list.mark_before(*position)),
+                false => list.skip_expired(list.clamp(list.mark_before(*position))),
+            };
+            let mut cursor = Cursor::new(mark);
+            let is_next = list.next_after(mark) == *position || only_compacted(*position);
+            if !ack_set.is_empty() && is_next {
+                cursor.ack_batch(*position, ack_set, 64 * ack_set.len() as u32, list);
+            }
+            cursor
+        }
+    }
+}
+
+/// Does the newcomer go together with the consumers that are there?
+fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicError> {
+    if subscription.consumers.is_empty() {
+        return Ok(());
+    }
+    if subscription.kind != request.kind {
+        let text = format!(
+            "subscription is of type {} while it has consumers; use that type, or another name than {:?}",
+            subscription.kind.name(),
+            subscription.name
+        );
+        return Err(busy(&text, None));
+    }
+    let (ours, theirs) = (&subscription.key_shared, &request.key_shared);
+    if request.kind == SubscriptionType::KeyShared
+        && (ours.routing != theirs.routing || ours.out_of_order != theirs.out_of_order)
+    {
+        return Err(TopicError::ConsumerAssign("consumers disagree on the Key_Shared mode".into()));
+    }
+    Ok(())
+}
+
+fn busy(message: &str, holder: Option<Holder>) -> TopicError {
+    TopicError::ConsumerBusy { message: message.to_owned(), holder }
+}
+
+fn taken_by(subscription: &str, holder: Option<&Consumer>) -> TopicError {
+    let who = holder
+        .map(|c| format!(": {:?} from {}, since {}", c.name, c.client.address(), iso8601(c.connected_ms)));
+    let who = who.unwrap_or_default();
+    let text = format!(
+        "exclusive consumer is already connected to {subscription:?}{who}; close it, or use the type Shared"
+    );
+    busy(&text, holder.map(|consumer| Holder(consumer.key.connection)))
+}

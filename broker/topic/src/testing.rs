@@ -1,0 +1,353 @@
+//! A cluster in the process, and peers that stand for connections.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_broker_log::managed_ledger::{MlConfig, MlEnv};
+use magnetar_broker_message::Format;
+use magnetar_common::budget::ByteBudget;
+use magnetar_common::clock::ManualClock;
+use magnetar_common::{Environment, layout};
+use magnetar_ledger::{Client, ClientConfig};
+use magnetar_proto::ids::Position;
+use magnetar_proto::pulsar::{api, entry};
+use magnetar_test_bookies::Bookies;
+
+use crate::policies::{Fixed, TopicPolicies};
+use crate::*;
+
+/// Longest wait for something that must come; a test that runs into it has failed.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+pub const TOPIC: &str = "persistent://public/default/t";
+
+/// There is no other topic.
+struct Nowhere;
+
+impl StoreElsewhere for Nowhere {
+    fn store(
+        &self,
+        topic: magnetar_common::topic_name::TopicName,
+        _: Bytes,
+    ) -> futures::future::BoxFuture<'static, Result<(), String>> {
+        Box::pin(std::future::ready(Err(format!("there is no topic {topic} in this test"))))
+    }
+}
+
+pub struct World {
+    pub env: TopicEnv,
+    pub clock: Arc<ManualClock>,
+    bookies: Bookies,
+}
+
+impl World {
+    /// Time of the topics stands still until the test moves it; bookies and ledgers live in real time.
+    pub async fn start() -> World {
+        let bookies = Bookies::start(3).await;
+        let metadata = bookies.metadata.clone();
+        let ledgers = Client::new(metadata.clone(), Environment::system(), ClientConfig::default()).await;
+        let clock = ManualClock::new();
+        let environment = Environment { clock: clock.clone(), ..Environment::system() };
+        let (ledgers, random) = (ledgers.unwrap(), environment.random.clone());
+        let env = TopicEnv {
+            managed_ledgers: MlEnv { ledgers, metadata, clock: clock.clone(), random },
+            config: MlConfig::default(),
+            environment,
+            limits: TopicLimits::default(),
+            names: Arc::new(ProducerNames::new("test-0")),
+            broker: "broker".into(),
+            policies: Arc::new(Fixed(TopicPolicies::default())),
+            tail_budget: Arc::new(TailBudget::new(1 << 30)),
+            read_budget: Arc::new(TailBudget::new(1 << 30)),
+            compactions: Arc::new(tokio::sync::Semaphore::new(1)),
+            elsewhere: Arc::new(Nowhere),
+            groups: Arc::default(),
+            unused: tokio::sync::mpsc::unbounded_channel().0,
+        };
+        World { env, clock, bookies }
+    }
+
+    pub async fn topic(&self) -> Handle {
+        self.named(TOPIC).await
+    }
+
+    pub async fn named(&self, name: &str) -> Handle {
+        open(self.env.clone(), name.parse().unwrap(), Purpose::Read).await.unwrap()
+    }
+
+    /// Lets no bookie take entries, or all of them; returns when all have announced it.
+    pub async fn set_read_only(&self, read_only: bool) {
+        self.bookies.running().for_each(|bookie| bookie.set_read_only(read_only));
+        let metadata = &self.env.managed_ledgers.metadata;
+        let announced = async || metadata.children(layout::BOOKIES_READ_ONLY).await.unwrap().len();
+        let expected = if read_only { self.bookies.count() } else { 0 };
+        until("the bookies announce it", async || announced().await == expected).await;
+    }
+
+    /// Closes the topic and loads it again.
+    pub async fn reload(&self, handle: &Handle) -> Handle {
+        handle.close(CloseReason::Unload).await.unwrap();
+        handle.closed().await;
+        self.topic().await
+    }
+}
+
+/// Waits until the topic is as wanted, looking again whenever its task and its timers had their turn.
+pub async fn until<F: Future<Output = bool>>(what: &str, mut wanted: impl FnMut() -> F) {
+    let waiting = async {
+        while !wanted().await {
+            tokio::task::yield_now().await;
+        }
+    };
+    assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "never: {what}");
+}
+
+/// One connection to one topic.
+pub struct Peer {
+    connection: InProcess,
+    pub topic: Handle,
+    pub id: ConnectionId,
+    /// Passed over by those who waited for something else.
+    heard: VecDeque<Told>,
+    sent: u64,
+}
+
+/// A message as a client sees it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Received {
+    pub consumer: u64,
+    pub position: Position,
+    pub text: String,
+    pub redeliveries: u32,
+    pub ack_set: Vec<u64>,
+    pub epoch: Option<u64>,
+}
+
+impl Peer {
+    pub fn new(topic: &Handle) -> Peer {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let id = ConnectionId(NEXT.fetch_add(1, Ordering::Relaxed));
+        let connection = InProcess::new(topic.clone(), id);
+        Peer { connection, topic: topic.clone(), id, heard: VecDeque::new(), sent: 0 }
+    }
+
+    pub fn producer(&self, producer_id: u64) -> ProducerKey {
+        ProducerKey { connection: self.id, producer_id }
+    }
+
+    pub fn consumer(&self, consumer_id: u64) -> ConsumerKey {
+        ConsumerKey { connection: self.id, consumer_id }
+    }
+
+    pub fn add_producer(&self, producer_id: u64) -> AddProducer {
+        AddProducer {
+            key: self.producer(producer_id),
+            request_id: 1_000 + producer_id,
+            name: None,
+            epoch: 0,
+            access_mode: AccessMode::Shared,
+            topic_epoch: None,
+            user_provided_name: false,
+            encrypted: false,
+            metadata: BTreeMap::new(),
+            schema_version: Bytes::new(),
+            initial_subscription: None,
+            client: self.connection.client(),
+            welcome: Welcome::default(),
+        }
+    }
+
+    /// With producer 0.
+    pub async fn producing(topic: &Handle) -> Peer {
+        let peer = Peer::new(topic);
+        topic.add_producer(peer.add_producer(0)).await.unwrap();
+        peer
+    }
+
+    pub fn subscribe(&self, consumer_id: u64, subscription: &str, kind: SubscriptionType) -> Subscribe {
+        Subscribe {
+            key: self.consumer(consumer_id),
+            subscription: subscription.into(),
+            kind,
+            consumer_name: Some(format!("consumer-{consumer_id}")),
+            priority: 0,
+            durable: true,
+            start: None,
+            rollback: None,
+            initial_position: InitialPosition::Earliest,
+            read_compacted: false,
+            key_shared: KeySharedPolicy::default(),
+            metadata: BTreeMap::new(),
+            properties: BTreeMap::new(),
+            consumer_epoch: None,
+            create_missing: true,
+            client: self.connection.client(),
+            welcome: Welcome::default(),
+        }
+    }
+
+    /// With consumer 0 on subscription `s` and a thousand permits.
+    pub async fn consuming(topic: &Handle, kind: SubscriptionType) -> Peer {
+        let peer = Peer::new(topic);
+        peer.join(0, "s", kind, 1_000).await;
+        peer
+    }
+
+    pub async fn join(&self, id: u64, subscription: &str, kind: SubscriptionType, permits: u32) {
+        self.topic.subscribe(self.subscribe(id, subscription, kind)).await.unwrap();
+        self.topic.flow(self.consumer(id), permits);
+    }
+
+    /// Publishes by producer 0 without waiting; numbers count up from 0.
+    pub fn send(&mut self, text: &str) {
+        self.send_with(text, api::MessageMetadata::default());
+    }
+
+    pub fn send_with(&mut self, text: &str, metadata: api::MessageMetadata) {
+        let metadata = api::MessageMetadata {
+            producer_name: "p".into(),
+            sequence_id: self.sent,
+            publish_time: metadata.publish_time.max(1),
+            ..metadata
+        };
+        self.topic.publish(Publish {
+            key: self.producer(0),
+            sequence_id: self.sent,
+            highest_sequence_id: None,
+            is_chunk: false,
+            format: Format::Pulsar,
+            headers_and_payload: entry::build(&metadata, text.as_bytes()),
+            ticket: ByteBudget::new(1 << 20).try_acquire(1).unwrap(),
+        });
+        self.sent += 1;
+    }
+
+    /// Publishes and waits for all receipts; answers the positions.
+    pub async fn send_all<T: AsRef<str>>(&mut self, texts: impl IntoIterator<Item = T>) -> Vec<Position> {
+        let texts: Vec<T> = texts.into_iter().collect();
+        texts.iter().for_each(|text| self.send(text.as_ref()));
+        self.receipts(texts.len()).await
+    }
+
+    pub async fn receipts(&mut self, n: usize) -> Vec<Position> {
+        let mut positions = Vec::new();
+        while positions.len() < n {
+            positions.push(self.receipt().await.position.expect("it is new"));
+        }
+        positions
+    }
+
+    pub async fn receipt(&mut self) -> Receipt {
+        match self.next().await {
+            Told::Receipt(receipt) => receipt,
+            other => panic!("a receipt, not {other:?}"),
+        }
+    }
+
+    pub async fn next(&mut self) -> Told {
+        if let Some(heard) = self.heard.pop_front() {
+            return heard;
+        }
+        let told = tokio::time::timeout(PATIENCE, self.connection.next()).await;
+        told.expect("the topic should have said something")
+    }
+
+    /// The next message, whoever receives.
+    pub async fn message(&mut self) -> Received {
+        loop {
+            match self.next().await {
+                Told::Delivered(delivery) => return received(delivery),
+                Told::Active { .. } => {}
+                other => panic!("a message, not {other:?}"),
+            }
+        }
+    }
+
+    pub async fn messages(&mut self, n: usize) -> Vec<Received> {
+        let mut messages = Vec::new();
+        while messages.len() < n {
+            messages.push(self.message().await);
+        }
+        messages
+    }
+
+    pub async fn texts(&mut self, n: usize) -> Vec<String> {
+        self.messages(n).await.into_iter().map(|m| m.text).collect()
+    }
+
+    /// Everything the topic said up to now: a request to the actor passes through the mailbox first.
+    pub async fn pending(&mut self) -> Vec<Told> {
+        self.topic.subscriptions().await.unwrap();
+        self.pending_now()
+    }
+
+    pub fn pending_now(&mut self) -> Vec<Told> {
+        let heard = std::mem::take(&mut self.heard);
+        heard.into_iter().chain(std::iter::from_fn(|| self.connection.try_next())).collect()
+    }
+
+    /// Acknowledges and waits until that is durable.
+    pub async fn ack(&mut self, consumer: u64, positions: &[Position]) {
+        self.ack_with(consumer, Acks { cumulative: false, entries: whole(positions) }).await.unwrap();
+    }
+
+    pub async fn ack_with(&mut self, consumer: u64, acks: Acks) -> Result<(), AckError> {
+        self.topic.ack(self.consumer(consumer), acks, Some(self.waiter(consumer, 7)));
+        let mut others = VecDeque::new();
+        loop {
+            match self.next().await {
+                Told::Acknowledged { consumer_id, request_id, outcome } => {
+                    assert_eq!((consumer_id, request_id), (consumer, 7));
+                    others.append(&mut self.heard);
+                    self.heard = others;
+                    return outcome;
+                }
+                other => others.push_back(other),
+            }
+        }
+    }
+
+    /// Delivered and not taken yet.
+    pub fn queued_bytes(&self) -> usize {
+        self.connection.queued_bytes()
+    }
+
+    pub fn waiter(&self, consumer: u64, request_id: u64) -> AckWaiter {
+        AckWaiter::new(self.connection.client(), consumer, request_id)
+    }
+}
+
+fn received(delivery: Delivery) -> Received {
+    let bytes = delivery.bytes;
+    entry::verify_checksum(&bytes).unwrap();
+    assert!(bytes.starts_with(&[0x0e, 0x01]), "every message carries its checksum");
+    Received {
+        consumer: delivery.consumer_id,
+        position: delivery.position,
+        text: String::from_utf8(entry::split(&bytes).unwrap().payload.to_vec()).unwrap(),
+        redeliveries: delivery.redelivery_count,
+        ack_set: delivery.ack_set,
+        epoch: delivery.epoch,
+    }
+}
+
+/// Acknowledges the whole of each.
+pub fn whole(positions: &[Position]) -> Vec<Acked> {
+    let acked = |position: &Position| Acked { position: *position, remaining: Vec::new(), batch_size: None };
+    positions.iter().map(acked).collect()
+}
+
+pub fn numbers(range: std::ops::Range<u32>) -> Vec<String> {
+    range.map(|n| n.to_string()).collect()
+}
+
+pub fn batch_of(n: i32) -> api::MessageMetadata {
+    api::MessageMetadata { num_messages_in_batch: Some(n), ..Default::default() }
+}
+
+pub fn keyed(key: &str) -> api::MessageMetadata {
+    api::MessageMetadata { partition_key: Some(key.into()), ..Default::default() }
+}

@@ -1,0 +1,263 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use magnetar_broker_log::cursor::{Cursor, CursorStore};
+use magnetar_broker_log::managed_ledger::test_store::Lost;
+use magnetar_broker_message::Format;
+use magnetar_common::budget::ByteBudget;
+use magnetar_proto::pulsar::{api, entry};
+
+use crate::policies::{Fixed, TopicPolicies};
+use crate::testing::*;
+use crate::*;
+
+async fn with_deduplication() -> World {
+    let mut world = World::start().await;
+    let policies = TopicPolicies { deduplication: true, ..Default::default() };
+    world.env.policies = Arc::new(Fixed(policies));
+    world
+}
+
+/// Connects producer 0 under the name `p`; answers the last sequence id that it is told.
+async fn connect(peer: &Peer) -> i64 {
+    let request = AddProducer { name: Some("p".into()), ..peer.add_producer(0) };
+    peer.topic.add_producer(request).await.unwrap().last_sequence_id
+}
+
+/// No producer could be let in any more before the topic was loaded again.
+#[tokio::test]
+async fn a_table_whose_making_was_not_answered_is_there_at_the_next_try() {
+    let mut world = with_deduplication().await;
+    let store = Arc::clone(&world.env.managed_ledgers.metadata);
+    let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies: true });
+    world.env.managed_ledgers.metadata = lost.clone();
+    let topic = open(world.env.clone(), TOPIC.parse().unwrap(), Purpose::Publish).await.unwrap();
+    lost.left.store(0, Ordering::Release);
+    let mut peer = Peer::new(&topic);
+    let refused = topic.add_producer(peer.add_producer(0)).await;
+    assert!(matches!(refused, Err(TopicError::Metadata(_))), "{:?}", refused.err());
+    lost.left.store(usize::MAX, Ordering::Release);
+    connect(&peer).await;
+    send(&peer, 0);
+    peer.receipts(1).await;
+    let topic = world.reload(&topic).await;
+    assert_eq!(connect(&Peer::new(&topic)).await, 0);
+}
+
+/// A new topic of that name took the new messages of a producer for old ones.
+#[tokio::test]
+async fn a_table_that_could_not_be_deleted_goes_with_the_topic() {
+    let mut world = with_deduplication().await;
+    let store = Arc::clone(&world.env.managed_ledgers.metadata);
+    let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies: false });
+    world.env.managed_ledgers.metadata = lost.clone();
+    let topic = open(world.env.clone(), TOPIC.parse().unwrap(), Purpose::Publish).await.unwrap();
+    let mut peer = Peer::new(&topic);
+    connect(&peer).await;
+    send(&peer, 7);
+    peer.receipts(1).await;
+    topic.set_policies(TopicPolicies::default());
+    lost.left.store(0, Ordering::Release);
+    let refused = topic.add_producer(Peer::new(&topic).add_producer(1)).await;
+    assert!(matches!(refused, Err(TopicError::Persistence(_))), "{:?}", refused.err());
+    lost.left.store(usize::MAX, Ordering::Release);
+    topic.close_producer(peer.producer(0)).await.unwrap();
+    topic.close(CloseReason::Delete { force: true }).await.unwrap();
+    topic.closed().await;
+    let topic = world.topic().await;
+    assert_eq!(connect(&Peer::new(&topic)).await, -1);
+}
+
+fn send(peer: &Peer, sequence_id: u64) {
+    send_with(peer, metadata(sequence_id), sequence_id.to_string().as_bytes());
+}
+
+fn metadata(sequence_id: u64) -> api::MessageMetadata {
+    api::MessageMetadata { producer_name: "p".into(), sequence_id, publish_time: 1, ..Default::default() }
+}
+
+fn send_with(peer: &Peer, metadata: api::MessageMetadata, payload: &[u8]) {
+    peer.topic.publish(Publish {
+        key: peer.producer(0),
+        sequence_id: metadata.sequence_id,
+        highest_sequence_id: metadata.highest_sequence_id,
+        is_chunk: false,
+        format: Format::Pulsar,
+        headers_and_payload: entry::build(&metadata, payload),
+        ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
+    });
+}
+
+/// Sequence ids of the next receipts, and whether something was stored for them.
+async fn receipts(peer: &mut Peer, n: usize) -> Vec<(u64, bool)> {
+    let mut receipts = Vec::new();
+    for _ in 0..n {
+        let receipt = peer.receipt().await;
+        receipts.push((receipt.sequence_id, receipt.position.is_some()));
+    }
+    receipts
+}
+
+#[tokio::test]
+async fn a_repeated_send_is_receipted_in_its_turn_and_stored_once() {
+    let world = with_deduplication().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::new(&topic);
+    assert_eq!(connect(&peer).await, -1);
+    // The repetitions come while the originals are on their way to the bookies.
+    [0, 1, 2, 1, 2, 3].into_iter().for_each(|n| send(&peer, n));
+    let expected = [(0, true), (1, true), (2, true), (1, false), (2, false), (3, true)];
+    assert_eq!(receipts(&mut peer, 6).await, expected);
+    send(&peer, 3);
+    assert_eq!(receipts(&mut peer, 1).await, [(3, false)]);
+    let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+    assert_eq!(consumer.texts(4).await, numbers(0..4));
+    assert!(consumer.pending().await.is_empty());
+    assert_eq!(topic.subscriptions().await.unwrap(), ["s"]);
+}
+
+#[tokio::test]
+async fn the_next_owner_knows_what_the_log_holds_and_nothing_else() {
+    let world = with_deduplication().await;
+    let mut topic = world.topic().await;
+    topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+    let mut next = 0;
+    // The first owners vanish, with and without a snapshot since; the last one closes.
+    for (entries, vanishes) in [(5, true), (1_200, true), (30, true), (30, false)] {
+        let mut peer = Peer::new(&topic);
+        assert_eq!(connect(&peer).await, next as i64 - 1);
+        for n in next.max(1) - 1..next + entries {
+            send(&peer, n);
+        }
+        let repeated = u64::from(next > 0);
+        let got = receipts(&mut peer, (entries + repeated) as usize).await;
+        assert_eq!(got.iter().filter(|(_, stored)| *stored).count() as u64, entries);
+        next += entries;
+        world.clock.advance(Duration::from_secs(1));
+        topic = match vanishes {
+            true => world.topic().await,
+            false => world.reload(&topic).await,
+        };
+    }
+    assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, next);
+}
+
+#[tokio::test]
+async fn what_deduplication_needs_is_not_trimmed_and_the_rest_is() {
+    let mut world = with_deduplication().await;
+    world.env.config.max_entries_per_ledger = 100;
+    let topic = world.topic().await;
+    let mut peer = Peer::new(&topic);
+    connect(&peer).await;
+    (0..500).for_each(|n| send(&peer, n));
+    receipts(&mut peer, 500).await;
+    let entries = || async { topic.internal_stats().await.unwrap().number_of_entries };
+    assert_eq!(entries().await, 500);
+    world.clock.advance(Duration::from_secs(121));
+    until("a snapshot is taken", || async {
+        world.clock.advance(Duration::from_secs(1));
+        entries().await <= 100
+    })
+    .await;
+    let topic = world.topic().await;
+    let peer = Peer::new(&topic);
+    assert_eq!(connect(&peer).await, 499);
+}
+
+#[tokio::test]
+async fn deduplication_is_switched_on_and_off_while_the_topic_is_used() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::new(&topic);
+    for (deduplication, stored) in [(false, true), (true, false), (false, true)] {
+        topic.set_policies(TopicPolicies { deduplication, ..Default::default() });
+        topic.close_producer(peer.producer(0)).await.unwrap();
+        connect(&peer).await;
+        [7, 7].into_iter().for_each(|n| send(&peer, n));
+        assert_eq!(receipts(&mut peer, 2).await, [(7, true), (7, stored)]);
+    }
+    let names = CursorStore::list(&world.env.managed_ledgers, "public/default/persistent/t");
+    assert!(names.await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_copy_of_a_producers_message_does_not_count_as_its_own_after_a_crash() {
+    let world = with_deduplication().await;
+    let mut copier = Peer::producing(&world.topic().await).await;
+    send(&copier, 1_000);
+    copier.receipts(1).await;
+    let mut peer = Peer::new(&world.topic().await);
+    assert_eq!(connect(&peer).await, -1);
+    send(&peer, 0);
+    assert_eq!(receipts(&mut peer, 1).await, [(0, true)]);
+}
+
+#[tokio::test]
+async fn nothing_is_stored_behind_a_refused_message_until_the_producer_reconnects() {
+    let world = with_deduplication().await;
+    let topic = world.topic().await;
+    topic.set_policies(TopicPolicies {
+        deduplication: true,
+        message_bytes_max: Some(100),
+        ..Default::default()
+    });
+    let mut peer = Peer::new(&topic);
+    connect(&peer).await;
+    send(&peer, 0);
+    send_with(&peer, metadata(1), &[0; 200]);
+    send(&peer, 2);
+    assert_eq!(receipts(&mut peer, 1).await, [(0, true)]);
+    assert!(matches!(peer.next().await, Told::Refused { sequence_id: 1, .. }));
+    assert!(matches!(peer.next().await, Told::Detached { .. }));
+
+    // The same holds for a message that arrives with a wrong checksum.
+    assert_eq!(connect(&peer).await, 0);
+    topic.note_refused_send(peer.producer(0));
+    send(&peer, 2);
+    assert!(matches!(peer.next().await, Told::Detached { .. }));
+
+    assert_eq!(connect(&peer).await, 0);
+    [1, 2].into_iter().for_each(|n| send(&peer, n));
+    assert_eq!(receipts(&mut peer, 2).await, [(1, true), (2, true)]);
+}
+
+/// Release 0b170d4 added the size of a batch to the id of its last message, and kept the sum in its snapshots.
+#[tokio::test]
+async fn an_overestimated_id_in_an_unversioned_snapshot_is_corrected_from_the_log() {
+    let mut world = World::start().await;
+    let topic = world.topic().await;
+    topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+    let mut peer = Peer::new(&topic);
+    connect(&peer).await;
+    let by_key = api::MessageMetadata {
+        highest_sequence_id: Some(99),
+        num_messages_in_batch: Some(100),
+        ..metadata(99)
+    };
+    send_with(&peer, by_key, b"");
+    (0..200).for_each(|n| {
+        send_with(&peer, api::MessageMetadata { producer_name: "q".into(), ..metadata(n) }, b"")
+    });
+    let last = *peer.receipts(201).await.last().unwrap();
+    topic.close(CloseReason::Unload).await.unwrap();
+    topic.closed().await;
+    let mut cursor = Cursor::new(last.into());
+    cursor.set_properties(vec![("p".into(), 198), ("q".into(), 199)]);
+    let (env, log) = (&world.env, "public/default/persistent/t");
+    let store = CursorStore::create(
+        &env.managed_ledgers,
+        &env.config,
+        log,
+        DEDUPLICATION_CURSOR,
+        cursor.snapshot(),
+        Default::default(),
+    );
+    drop(store.await.unwrap());
+
+    world.env.policies = Arc::new(Fixed(TopicPolicies { deduplication: true, ..Default::default() }));
+    let mut peer = Peer::new(&world.topic().await);
+    assert_eq!(connect(&peer).await, 99);
+    [99, 100].into_iter().for_each(|n| send(&peer, n));
+    assert_eq!(receipts(&mut peer, 2).await, [(99, false), (100, true)]);
+}

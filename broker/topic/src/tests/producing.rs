@@ -1,0 +1,233 @@
+use magnetar_broker_message::Format;
+use magnetar_common::budget::ByteBudget;
+use magnetar_proto::pulsar::entry;
+
+use crate::testing::*;
+use crate::*;
+
+#[tokio::test]
+async fn each_send_gets_its_receipt_in_order_with_its_own_numbers() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::producing(&topic).await;
+    for n in 0..10u64 {
+        topic.publish(Publish {
+            key: peer.producer(0),
+            sequence_id: n * 10,
+            highest_sequence_id: Some(n * 10 + 9),
+            is_chunk: false,
+            format: Format::Pulsar,
+            headers_and_payload: entry::build(&batch_of(10), b"x"),
+            ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
+        });
+    }
+    let mut last = None;
+    for n in 0..10 {
+        let receipt = peer.receipt().await;
+        assert_eq!((receipt.sequence_id, receipt.highest_sequence_id), (n * 10, Some(n * 10 + 9)));
+        assert!(last < receipt.position);
+        last = receipt.position;
+    }
+}
+
+#[tokio::test]
+async fn names_are_made_up_and_a_taken_one_is_refused_with_its_holder() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let (one, two) = (Peer::new(&topic), Peer::new(&topic));
+    let first = topic.add_producer(one.add_producer(0)).await.unwrap();
+    let second = topic.add_producer(two.add_producer(0)).await.unwrap();
+    assert_ne!(first.name, second.name);
+    assert_eq!((first.last_sequence_id, first.topic_epoch, first.ready), (-1, None, true));
+
+    let named = |peer: &Peer, id, epoch| AddProducer {
+        name: Some("mine".into()),
+        user_provided_name: true,
+        epoch,
+        ..peer.add_producer(id)
+    };
+    topic.add_producer(named(&one, 1, 0)).await.unwrap();
+    let refused = topic.add_producer(named(&two, 1, 0)).await;
+    let Err(TopicError::ProducerBusy { holder: Some(holder), .. }) = refused else { panic!("busy") };
+    assert_eq!(holder, Holder(one.id));
+    // The same producer again: a repeated command, and a reconnect.
+    topic.add_producer(named(&one, 1, 0)).await.unwrap();
+    topic.add_producer(named(&one, 1, 1)).await.unwrap();
+    topic.connection_closed(one.id);
+    topic.add_producer(named(&two, 1, 0)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_generated_name_follows_its_client_to_a_new_connection() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let (old, new) = (Peer::new(&topic), Peer::new(&topic));
+    let name = topic.add_producer(old.add_producer(0)).await.unwrap().name;
+    let again = AddProducer { name: Some(name.clone()), epoch: 1, ..new.add_producer(0) };
+    assert_eq!(topic.add_producer(again).await.unwrap().name, name);
+}
+
+#[tokio::test]
+async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peers: Vec<Peer> = (0..4).map(|_| Peer::new(&topic)).collect();
+    let with = |peer: &Peer, access_mode| AddProducer { access_mode, ..peer.add_producer(0) };
+    let holder = topic.add_producer(with(&peers[0], AccessMode::Exclusive)).await.unwrap();
+    assert_eq!(holder.topic_epoch, Some(0));
+    let shared = topic.add_producer(with(&peers[1], AccessMode::Shared)).await;
+    assert!(matches!(shared, Err(TopicError::ProducerBusy { .. })), "{shared:?}");
+    let exclusive = topic.add_producer(with(&peers[1], AccessMode::Exclusive)).await;
+    assert!(matches!(exclusive, Err(TopicError::ProducerFenced(_))), "{exclusive:?}");
+
+    let waits = topic.add_producer(with(&peers[1], AccessMode::WaitForExclusive)).await.unwrap();
+    assert_eq!((waits.ready, waits.topic_epoch), (false, None));
+    topic.close_producer(peers[0].producer(0)).await.unwrap();
+    let Told::Admitted { request_id: 1_000, outcome } = peers[1].next().await else {
+        panic!("the second answer")
+    };
+    let admitted = outcome.unwrap();
+    assert_eq!((admitted.topic_epoch, admitted.ready), (Some(1), true));
+
+    let waits = topic.add_producer(with(&peers[3], AccessMode::WaitForExclusive)).await.unwrap();
+    assert!(!waits.ready);
+    let fencing = topic.add_producer(with(&peers[2], AccessMode::ExclusiveWithFencing)).await.unwrap();
+    assert_eq!(fencing.topic_epoch, Some(2));
+    // Nothing else would answer the one that waits: Apache's Java client would hang.
+    let fenced = peers[3].next().await;
+    let is_fenced =
+        matches!(fenced, Told::Admitted { request_id: 1_000, outcome: Err(TopicError::ProducerFenced(_)) });
+    assert!(is_fenced, "{fenced:?}");
+    assert!(matches!(peers[1].next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+    let returns = AddProducer { topic_epoch: Some(1), ..with(&peers[1], AccessMode::Exclusive) };
+    let fenced = topic.add_producer(returns).await;
+    assert!(matches!(fenced, Err(TopicError::ProducerFenced(_))), "{fenced:?}");
+
+    // The epoch outlives the topic's task.
+    let topic = world.reload(&topic).await;
+    let later = topic.add_producer(with(&peers[3], AccessMode::Exclusive)).await.unwrap();
+    assert_eq!(later.topic_epoch, Some(3));
+}
+
+/// Nobody was connected any more, and nobody was let in.
+#[tokio::test]
+async fn who_waits_for_exclusive_access_gets_it_when_the_holder_comes_back_on_another_connection() {
+    for name in [TOPIC, "non-persistent://public/default/t"] {
+        let world = World::start().await;
+        let topic = world.named(name).await;
+        let (old, mut waiting, new) = (Peer::new(&topic), Peer::new(&topic), Peer::new(&topic));
+        let with = |peer: &Peer, access_mode| AddProducer { access_mode, ..peer.add_producer(0) };
+        let holder = topic.add_producer(with(&old, AccessMode::Exclusive)).await.unwrap();
+        let waits = topic.add_producer(with(&waiting, AccessMode::WaitForExclusive)).await.unwrap();
+        assert!(!waits.ready);
+        let again = AddProducer { name: Some(holder.name), epoch: 1, ..with(&new, AccessMode::Exclusive) };
+        let refused = topic.add_producer(again).await;
+        assert!(matches!(refused, Err(TopicError::ProducerFenced(_))), "{refused:?}");
+        let Told::Admitted { outcome, .. } = waiting.next().await else { panic!("its turn") };
+        assert!(outcome.unwrap().ready);
+    }
+}
+
+/// CLOSE_PRODUCER was all they were told, which answers no request: Go's client waited for an answer until its connection ended.
+#[tokio::test]
+async fn who_waits_for_exclusive_access_is_answered_when_the_topic_closes() {
+    for name in [TOPIC, "non-persistent://public/default/t"] {
+        let world = World::start().await;
+        let topic = world.named(name).await;
+        let (holder, mut waiting) = (Peer::new(&topic), Peer::new(&topic));
+        let with = |peer: &Peer, access_mode| AddProducer { access_mode, ..peer.add_producer(0) };
+        topic.add_producer(with(&holder, AccessMode::Exclusive)).await.unwrap();
+        topic.add_producer(with(&waiting, AccessMode::WaitForExclusive)).await.unwrap();
+        topic.close(CloseReason::Unload).await.unwrap();
+        let answer = waiting.next().await;
+        let is_refusal =
+            matches!(answer, Told::Admitted { request_id: 1_000, outcome: Err(TopicError::NotReady(_)) });
+        assert!(is_refusal, "{answer:?}");
+    }
+}
+
+/// They were dropped, and the end of a producer that had nothing else under way was never answered.
+#[tokio::test]
+async fn what_the_ledger_could_not_take_at_once_is_stored_before_its_producer_is_gone() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::producing(&topic).await;
+    // More than a ledger has under way.
+    let large = "x".repeat(4 << 20);
+    (0..18).for_each(|_| peer.send(&large));
+    topic.close_producer(peer.producer(0)).await.unwrap();
+    peer.receipts(18).await;
+    assert!(topic.stats().await.unwrap().publishers.is_empty());
+}
+
+#[tokio::test]
+async fn closing_a_producer_waits_for_what_it_sent() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::producing(&topic).await;
+    (0..50).for_each(|n| peer.send(&n.to_string()));
+    topic.close_producer(peer.producer(0)).await.unwrap();
+    assert_eq!(peer.pending_now().len(), 50);
+    peer.send("late");
+    assert!(peer.pending().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_topic_taken_over_by_another_owner_never_receipts_again() {
+    let world = World::start().await;
+    let old = world.topic().await;
+    let mut peer = Peer::producing(&old).await;
+    peer.send_all(["before"]).await;
+    let new = world.topic().await;
+    peer.send("zombie");
+    let told = peer.next().await;
+    assert!(matches!(told, Told::Detached { attached: Attached::Producer(0), next: None }), "{told:?}");
+    old.closed().await;
+    assert!(old.is_closed());
+
+    let mut consumer = Peer::consuming(&new, SubscriptionType::Exclusive).await;
+    let mut producer = Peer::producing(&new).await;
+    producer.send_all(["after"]).await;
+    assert_eq!(consumer.texts(2).await, ["before", "after"]);
+}
+
+#[tokio::test]
+async fn unreadable_metadata_is_refused_and_the_topic_lives_on() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::producing(&topic).await;
+    topic.publish(Publish {
+        key: peer.producer(0),
+        sequence_id: 5,
+        highest_sequence_id: None,
+        is_chunk: false,
+        format: Format::Pulsar,
+        headers_and_payload: b"\x0e\x01garbage"[..].into(),
+        ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
+    });
+    let refused = peer.next().await;
+    let is_refusal = matches!(refused, Told::Refused { sequence_id: 5, error: TopicError::Invalid(_), .. });
+    assert!(is_refusal, "{refused:?}");
+    peer.send_all(["fine"]).await;
+}
+
+#[tokio::test]
+async fn a_terminated_topic_takes_nothing_and_tells_consumers_at_its_end() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut producer = Peer::producing(&topic).await;
+    let last = producer.send_all(["a", "b"]).await[1];
+    assert_eq!(topic.terminate().await.unwrap(), Some(last));
+    assert!(matches!(producer.next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+    let refused = topic.add_producer(producer.add_producer(0)).await;
+    assert!(matches!(refused, Err(TopicError::Terminated)), "{refused:?}");
+    let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+    let got = consumer.messages(2).await;
+    consumer.ack(0, &[got[0].position]).await;
+    assert!(consumer.pending().await.is_empty());
+    consumer.ack(0, &[got[1].position]).await;
+    assert!(matches!(consumer.next().await, Told::ReachedEnd { consumer_id: 0 }));
+    let topic = world.reload(&topic).await;
+    let refused = topic.add_producer(Peer::new(&topic).add_producer(0)).await;
+    assert!(matches!(refused, Err(TopicError::Terminated)), "{refused:?}");
+}

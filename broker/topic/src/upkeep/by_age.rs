@@ -1,0 +1,93 @@
+//! Finds entries by how long they have been stored, whatever their producers' clocks say.
+
+use std::cmp::Ordering;
+
+use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::{EntryId, Position};
+
+use super::age::Ages;
+use crate::error::TopicError;
+
+/// An entry whose time cannot be true is no younger than those that follow: so many of them are looked at, or fewer if they
+/// are large.
+const NEIGHBOURS: usize = 16;
+const NEIGHBOURS_BYTES: usize = 64 * 1024;
+
+/// A picture of a topic's ledgers, to be used beside its task.
+pub(crate) struct ByAge {
+    pub list: LedgerList,
+    pub reader: MlReader,
+    pub ages: Ages,
+    pub now_ms: u64,
+}
+
+impl ByAge {
+    /// The first entry at or after `from`, and since when it has been there.
+    pub(crate) async fn at(&self, from: Position) -> Result<Option<(Position, u64)>, TopicError> {
+        let Some(last) = self.list.last_confirmed().filter(|last| from <= *last) else { return Ok(None) };
+        let read = self.reader.read(from, NEIGHBOURS, NEIGHBOURS_BYTES, last).await;
+        let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
+        let Some((first, _)) = read.first() else { return Ok(None) };
+        let (first, latest) = (*first, self.ages.span(&self.list, *first, self.now_ms).latest());
+        let believable = read.into_iter().find_map(|(position, bytes)| {
+            self.ages.span(&self.list, position, self.now_ms).admits(&parse(position, bytes))
+        });
+        Ok(Some((first, believable.map_or(latest, |time| time.min(latest)))))
+    }
+
+    /// The last entry at or after `from` that is at least `age_ms` old.
+    pub(crate) async fn last_older(
+        &self,
+        from: Position,
+        age_ms: u64,
+    ) -> Result<Option<Position>, TopicError> {
+        let young = match age_ms {
+            0 => None,
+            _ => self.first_since(from, (self.now_ms + 1).saturating_sub(age_ms)).await?,
+        };
+        let last = young.map_or(self.list.last_confirmed(), |(young, _)| self.list.previous(young));
+        Ok(last.filter(|last| from <= *last))
+    }
+
+    /// The first entry at or after `from` that has been there since `unix_ms` or later, and since when. `None`: all are older.
+    ///
+    /// Where producers' clocks disagree by less than the broker can tell, it may be a later one of those, but then all before
+    /// it came before one that is older.
+    pub(crate) async fn first_since(
+        &self,
+        from: Position,
+        unix_ms: u64,
+    ) -> Result<Option<(Position, u64)>, TopicError> {
+        let Some(last) = self.list.last_confirmed() else { return Ok(None) };
+        for (ledger_id, info) in self.list.iter().filter(|(id, _)| *id >= from.ledger_id) {
+            let entries = match ledger_id.cmp(&last.ledger_id) {
+                Ordering::Less => info.entries().unwrap_or(0),
+                Ordering::Equal => last.entry_id.0 + 1,
+                Ordering::Greater => 0,
+            };
+            let first = if ledger_id == from.ledger_id { from.entry_id.0 } else { 0 };
+            // Nothing in it is younger than its end.
+            let is_old = self.list.span(ledger_id).1.is_some_and(|closed| closed < unix_ms);
+            if entries <= first || is_old {
+                continue;
+            }
+            let at = |n: u64| Position { ledger_id, entry_id: EntryId(n) };
+            // Invariant: the entry before `low` is older, or there is none here; the one at `high` is not, or it is the end.
+            let (mut low, mut high, mut found) = (first, entries, None);
+            while low < high {
+                // The oldest one first: mostly nothing has expired.
+                let middle = if found.is_none() && low == first { low } else { low + (high - low) / 2 };
+                match self.at(at(middle)).await? {
+                    Some((_, since)) if since < unix_ms => low = middle + 1,
+                    Some(young) => (high, found) = (middle, Some(young)),
+                    None => high = middle,
+                }
+            }
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+}

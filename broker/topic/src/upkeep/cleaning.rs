@@ -1,0 +1,386 @@
+//! Retention and compaction by the clock, entry by entry and whatever the size of the topic.
+//!
+//! The topic keeps a lower bound for the age of its oldest entry. When that says something may be due, a [`Review`] finds out what
+//! is, and the topic acts on it:
+//!
+//! - Readers by index start behind what has expired, and read the compacted ledger in place of the log that it replaces.
+//! - The log hides those entries from all other readers, as far as every durable cursor has passed them, and a trim frees them.
+//! - A compaction begins, or the compacted ledger is rewritten without its expired entries and tombstones.
+//!
+//! A topic is reviewed before it serves its first request, so expired entries are also unreadable if it was not in memory.
+
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::MarkDelete;
+use magnetar_broker_log::trouble::Trouble;
+use magnetar_proto::ids::Position;
+
+use super::age::millis;
+use super::review::{Expired, Findings, Review};
+use crate::actor::Topic;
+use crate::base::Base;
+use crate::compaction::{Compacted, Compaction, Summary};
+use crate::error::TopicError;
+use crate::index::Locator;
+use crate::publishing::Deduplication;
+
+/// Reviews are a tenth of the retention time apart, within these bounds. Each may write the topic's record, and entries must
+/// expire within a minute.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Requests wait at most this long for the first review.
+const FIRST_REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+static UNREVIEWED: Trouble = Trouble::new("apply retention and compaction settings");
+
+/// The outcome of a review, reported to the topic's task.
+pub(crate) struct Reviewed {
+    generation: u64,
+    found: Result<Findings, TopicError>,
+}
+
+#[derive(Default)]
+pub(super) struct Cleaning {
+    /// Rises when the policies or the compacted ledger change. A review of an earlier generation is void.
+    generation: u64,
+    /// The bounds below have to be taken from the list of ledgers again.
+    is_stale: bool,
+    is_reviewing: bool,
+    needs_plan: bool,
+    /// Entries came since the last check.
+    has_grown: bool,
+    checked_at: Option<Duration>,
+    due_at: Option<Duration>,
+    /// No entry that can still expire was stored before this time, in ms since 1970. `None`: there is no such entry.
+    oldest_ms: Option<u64>,
+    /// The same for the entries that are not compacted.
+    dirty_since_ms: Option<u64>,
+    /// A subscription may keep the log from hiding all of this.
+    expired: Option<Expired>,
+}
+
+impl Cleaning {
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.due_at.filter(|_| !self.is_reviewing)
+    }
+
+    pub(super) fn is_busy(&self, now: Duration) -> bool {
+        self.is_stale || self.is_reviewing || self.due_at.is_some_and(|at| at <= now)
+    }
+
+    pub(super) fn on_policies(&mut self, base: &Base) {
+        let (generation, is_reviewing) = (self.generation + 1, self.is_reviewing);
+        *self = Cleaning { generation, is_reviewing, is_stale: applies(base), ..Cleaning::default() };
+    }
+
+    pub(super) fn on_entries(&mut self, base: &Base) {
+        let is_news = !self.has_grown || self.oldest_ms.is_none() || self.dirty_since_ms.is_none();
+        if is_news && applies(base) {
+            (self.has_grown, self.needs_plan) = (true, true);
+            self.oldest_ms.get_or_insert(base.now_ms());
+            self.dirty_since_ms.get_or_insert(base.now_ms());
+        }
+    }
+}
+
+fn applies(base: &Base) -> bool {
+    base.policies.retention_limits().is_some() || base.policies.cleanup() != Default::default()
+}
+
+impl Topic {
+    /// Runs once before the first request. If the bookies are slow, the review is repeated in the background.
+    pub(crate) async fn clean_at_load(&mut self) {
+        let Some(review) = self.check_cleaning() else { return };
+        let timeout = self.base.env.environment.clock.sleep(FIRST_REVIEW_TIMEOUT);
+        tokio::select! {
+            biased;
+            found = review.run() => {
+                self.on_reviewed(Reviewed { generation: self.upkeep.cleaning.generation, found }).await;
+            }
+            () = timeout => self.review_beside(review),
+        }
+    }
+
+    /// Runs after each batch of events, and is cheap when nothing is due.
+    pub(crate) fn keep_clean(&mut self) {
+        if let Some(review) = self.check_cleaning() {
+            self.review_beside(review);
+        }
+    }
+
+    /// Readers get a new compacted ledger from now on.
+    pub(crate) fn on_compacted(&mut self) {
+        if applies(&self.base) {
+            self.upkeep.cleaning.generation += 1;
+            self.upkeep.cleaning.is_stale = true;
+            self.release();
+        }
+    }
+
+    /// A compaction has failed, so the next one has to be planned.
+    pub(crate) fn on_compaction_failed(&mut self) {
+        self.upkeep.cleaning.is_stale = applies(&self.base);
+    }
+
+    /// No entry that waits for compaction was stored before this time, in ms since 1970.
+    pub(crate) fn dirty_since_ms(&self) -> Option<u64> {
+        self.upkeep.cleaning.dirty_since_ms
+    }
+
+    fn review_beside(&self, review: Review) {
+        let (events, generation) = (self.base.events.clone(), self.upkeep.cleaning.generation);
+        // The topic may be gone by the end.
+        tokio::spawn(async move { events.tell(Reviewed { generation, found: review.run().await }) });
+    }
+
+    /// Plans the next check, and makes it if it is due. Returns the review that has to run now.
+    fn check_cleaning(&mut self) -> Option<Review> {
+        if self.upkeep.cleaning.is_reviewing || !applies(&self.base) {
+            return None;
+        }
+        if std::mem::take(&mut self.upkeep.cleaning.is_stale) {
+            self.take_bounds_from_ledgers();
+        }
+        // A cursor that has moved may have stopped holding expired entries.
+        if std::mem::take(&mut self.upkeep.cleaning.needs_plan) || self.base.due.trim {
+            self.plan_cleaning();
+        }
+        let due_at = self.upkeep.cleaning.due_at?;
+        let (now, now_ms) = (self.base.now(), self.base.now_ms());
+        if due_at > now {
+            return None;
+        }
+        self.upkeep.cleaning.checked_at = Some(now);
+        let is_too_large = std::mem::take(&mut self.upkeep.cleaning.has_grown) && self.exceeds_size();
+        let expires = is_too_large || self.expiry_due_ms().is_some_and(|at| at <= now_ms);
+        let compacts = self.compaction_due_ms().is_some_and(|at| at <= now_ms);
+        if expires || compacts || self.ends_compaction() {
+            return self.begin_review(expires, compacts);
+        }
+        self.release();
+        self.plan_cleaning();
+        None
+    }
+
+    fn take_bounds_from_ledgers(&mut self) {
+        let list = self.base.log.ledgers();
+        let since = |mark| {
+            let first = list.next_after(list.skip_expired(mark));
+            list.holds(first).then(|| list.span(first.ledger_id).0)
+        };
+        let oldest_ms = if self.expiring_compacted().is_some() { Some(0) } else { since(list.earliest()) };
+        let dirty_since_ms = since(self.compacted_mark());
+        let cleaning = &mut self.upkeep.cleaning;
+        (cleaning.oldest_ms, cleaning.dirty_since_ms) = (oldest_ms, dirty_since_ms);
+        (cleaning.has_grown, cleaning.needs_plan) = (true, true);
+    }
+
+    fn plan_cleaning(&mut self) {
+        let (now, now_ms, cleaning) = (self.base.now(), self.base.now_ms(), &self.upkeep.cleaning);
+        let retention = self.base.policies.retention;
+        let pause = retention.time.map_or(PAUSE_MAX, |time| (time / 10).clamp(PAUSE_MIN, PAUSE_MAX));
+        let at = |due_ms: Option<u64>, pause: Duration| {
+            let due = now + Duration::from_millis(due_ms?.saturating_sub(now_ms));
+            Some(cleaning.checked_at.map_or(due, |checked| due.max(checked + pause)))
+        };
+        let has_rules = self.base.policies.cleanup().compaction.is_some();
+        let replaces_ms = self.summary().replaces_log_at_ms.filter(|at| *at > now_ms);
+        let deadlines = [
+            at(self.expiry_due_ms(), pause),
+            at((cleaning.has_grown && retention.size_bytes.is_some()).then_some(0), pause),
+            at(self.can_release().then_some(0).or(replaces_ms), pause),
+            at(self.compaction_due_ms(), PAUSE_MIN),
+            at((cleaning.has_grown && has_rules || self.ends_compaction()).then_some(0), PAUSE_MIN),
+        ];
+        self.upkeep.cleaning.due_at = deadlines.into_iter().flatten().min();
+    }
+
+    fn expiry_due_ms(&self) -> Option<u64> {
+        let time = self.base.policies.retention_limits()?.time?;
+        Some(self.upkeep.cleaning.oldest_ms?.saturating_add(millis(time)))
+    }
+
+    fn exceeds_size(&self) -> bool {
+        let limit = self.base.policies.retention_limits().and_then(|limits| limits.size_bytes);
+        let compacted =
+            self.expiring_compacted().map_or(0, |found| found.summary().bytes.unwrap_or(u64::MAX));
+        let log = self.base.log.stored().map_or(0, |ml| ml.size_bytes());
+        limit.is_some_and(|limit| log.saturating_add(compacted) > limit)
+    }
+
+    fn compaction_due_ms(&self) -> Option<u64> {
+        let rules = self.base.policies.cleanup().compaction.filter(|_| !self.is_compacting())?;
+        let (summary, threshold) = (self.summary(), self.base.policies.compaction_threshold);
+        let bytes = self.base.log.stored().ok()?.bytes_after(self.compacted_mark());
+        let log = self
+            .upkeep
+            .cleaning
+            .dirty_since_ms
+            .map(|since| summary.log_due_ms(&rules, threshold, since, bytes));
+        log.into_iter().chain(summary.tombstone_due_ms(&rules)).min()
+    }
+
+    /// Whether a topic that is not compacted any more has nothing left of that but the cursor.
+    fn ends_compaction(&self) -> bool {
+        let is_over = self.base.policies.cleanup().expires_compacted && !self.base.policies.compacts();
+        let is_empty = self.compacted().is_none_or(|compacted| compacted.summary().bytes == Some(0));
+        is_over && is_empty && self.compaction.is_some() && !self.is_compacting()
+    }
+
+    fn begin_review(&mut self, expires: bool, compacts: bool) -> Option<Review> {
+        let (policies, cleanup) = (&self.base.policies, self.base.policies.cleanup());
+        let ml = self.base.log.stored().ok()?;
+        let waits_for_compaction =
+            !cleanup.expires_compacted && (policies.compacts() || self.compaction.is_some());
+        let review = Review {
+            log: self.base.by_age().ok()?,
+            locator: Locator::new(ml),
+            limits: policies.retention_limits().filter(|_| expires),
+            expired: self.upkeep.cleaning.expired,
+            up_to: if waits_for_compaction { self.compacted_mark() } else { ml.latest() },
+            compacted: self.expiring_compacted(),
+            dirty: cleanup
+                .compaction
+                .filter(|_| compacts)
+                .map(|rules| (self.compacted_mark(), rules.cleanable_after_ms())),
+        };
+        // Entries that come during the review set these again.
+        let cleaning = &mut self.upkeep.cleaning;
+        cleaning.oldest_ms.take_if(|_| expires);
+        cleaning.dirty_since_ms.take_if(|_| compacts);
+        cleaning.is_reviewing = true;
+        Some(review)
+    }
+
+    pub(crate) async fn on_reviewed(&mut self, Reviewed { generation, found }: Reviewed) {
+        let cleaning = &mut self.upkeep.cleaning;
+        (cleaning.is_reviewing, cleaning.needs_plan) = (false, true);
+        if generation != cleaning.generation {
+            return;
+        }
+        let outcome = match found {
+            Ok(found) => self.act_on(found).await,
+            Err(error) => Err(error),
+        };
+        match outcome {
+            Ok(()) => UNREVIEWED.worked(),
+            Err(error) => {
+                UNREVIEWED.failed(self.base.now(), &self.base.name, &error);
+                self.upkeep.cleaning.is_stale = true;
+            }
+        }
+    }
+
+    async fn act_on(&mut self, found: Findings) -> Result<(), TopicError> {
+        let cleaning = &mut self.upkeep.cleaning;
+        cleaning.expired = found.expired;
+        cleaning.oldest_ms = found.oldest_ms.or(cleaning.oldest_ms);
+        cleaning.dirty_since_ms = found.dirty_since_ms.or(cleaning.dirty_since_ms);
+        self.release();
+        if self.is_compacting() {
+            return Ok(());
+        }
+        if self.ends_compaction() {
+            return self.end_compaction().await;
+        }
+        let (now_ms, summary, policies) = (self.base.now_ms(), self.summary(), &self.base.policies);
+        let rules = policies.cleanup().compaction;
+        if let (Some(rules), Some(since), Some(to)) = (rules, found.dirty_since_ms, found.cleanable) {
+            let ml = self.base.log.stored()?;
+            let bytes = ml.bytes_after(self.compacted_mark()).saturating_sub(ml.bytes_after(to.into()));
+            if summary.log_due_ms(&rules, policies.compaction_threshold, since, bytes) <= now_ms {
+                return self.compact_up_to(Some(to)).await;
+            }
+        }
+        let drops_tombstone =
+            rules.and_then(|rules| summary.tombstone_due_ms(&rules)).is_some_and(|at| at <= now_ms);
+        let is_old = summary.written_ms.unwrap_or(0) + millis(self.base.env.config.max_ledger_age) <= now_ms;
+        let hidden = self.compacted().and_then(|compacted| compacted.expired());
+        let frees_space = found.compacted.is_some_and(|expiry| {
+            let is_hidden = expiry.last.is_some_and(|(last, _)| Some(last) <= hidden);
+            is_hidden && (is_old || expiry.expired_bytes >= expiry.bytes / 4)
+        });
+        if drops_tombstone || frees_space { self.compact_up_to(None).await } else { Ok(()) }
+    }
+
+    /// The last entry of the log that has expired or is replaced by the compacted ledger.
+    fn unwanted(&self) -> Option<Expired> {
+        let replaced =
+            self.compacted().filter(|compacted| compacted.summary().replaces_log(self.base.now_ms()));
+        let replaced =
+            replaced.map(|found| Expired { position: found.horizon(), end_index: found.summary().end_index });
+        self.upkeep.cleaning.expired.max(replaced)
+    }
+
+    /// Returns the last entry up to `last` that no durable cursor needs. The compaction cursor is left out: entries that it waits
+    /// for are unwanted only if they expire whether they are compacted or not.
+    fn consumed(&self, last: Position) -> Option<Position> {
+        let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
+        match self.subscriptions.slowest_durable().into_iter().chain(deduplication).min() {
+            Some(slowest) if !slowest.covers(last) => {
+                slowest.position().or_else(|| self.base.log.ledgers().previous(slowest.next_position()))
+            }
+            _ => Some(last),
+        }
+    }
+
+    /// The entries that the log and the compacted ledger can hide now and have not hidden yet, each by the last one.
+    fn releasable(&self) -> (Option<Position>, Option<Position>) {
+        let list = self.base.log.ledgers();
+        let log = self.unwanted().and_then(|last| self.consumed(last.position));
+        let log = log.filter(|last| Some(*last) > list.expired() && list.holds(*last));
+        let compacted =
+            self.expiring_compacted().zip(self.upkeep.cleaning.expired).and_then(|(compacted, last)| {
+                let is_new = |last: &Position| Some(*last) > compacted.expired();
+                self.consumed(last.position).map(|last| last.min(compacted.horizon())).filter(is_new)
+            });
+        (log, compacted)
+    }
+
+    fn can_release(&self) -> bool {
+        let log_start = self.base.index.as_ref().map(|index| index.log_start());
+        let end_index = self.unwanted().and_then(|last| last.end_index);
+        self.releasable() != (None, None) || log_start.is_some_and(|start| Some(start) < end_index)
+    }
+
+    /// Makes unreadable what is known to have expired or to be replaced.
+    fn release(&mut self) {
+        let (log, compacted) = self.releasable();
+        let log_start = self.unwanted().and_then(|last| last.end_index);
+        let expired = self.upkeep.cleaning.expired.filter(|_| self.base.policies.cleanup().expires_compacted);
+        let is_compacted = self.compacted().is_some();
+        if let Some(last) = compacted {
+            self.expire_compacted(last);
+        }
+        let Ok(ml) = self.base.log.stored_mut() else { return };
+        if let Some(index) = &mut self.base.index {
+            index.move_start(ml, log_start, expired.and_then(|last| last.end_index));
+            index.settle(ml.ledgers(), is_compacted);
+        }
+        if let Some(last) = log {
+            ml.expire(last);
+            self.base.cache.expire(last);
+            self.base.due.trim = true;
+            self.subscriptions.wake();
+        }
+    }
+
+    /// The log behind this mark is neither compacted nor expired.
+    fn compacted_mark(&self) -> MarkDelete {
+        let earliest = self.base.log.ledgers().earliest();
+        self.compacted().map_or(earliest, |compacted| earliest.max(compacted.horizon().into()))
+    }
+
+    fn expiring_compacted(&self) -> Option<Compacted> {
+        self.compacted().filter(|_| self.base.policies.cleanup().expires_compacted)
+    }
+
+    fn summary(&self) -> Summary {
+        self.compacted().map(|compacted| compacted.summary()).unwrap_or_default()
+    }
+
+    fn is_compacting(&self) -> bool {
+        self.compaction.as_deref().is_some_and(Compaction::is_running)
+    }
+}

@@ -1,0 +1,210 @@
+//! What is unused for long goes: subscriptions by themselves; the topic when the broker, which is told that it may, deletes it
+//! with what it keeps beside it.
+
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::{Retention, Unused};
+
+use super::age::millis;
+use super::{READERS_BACK, Rooms, Upkeep};
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::policies::Keeps;
+use crate::subscription::Subscriptions;
+
+/// A topic that might not be deleted is looked at again after this time, or after what its policy says if that is longer.
+const LOOK_AGAIN: Duration = Duration::from_secs(60);
+
+/// A subscription that could not be deleted is tried again after this time.
+const TRY_AGAIN: Duration = Duration::from_secs(60);
+
+/// Since when the topic is unused, and what was done about it.
+#[derive(Debug, Default)]
+pub(super) struct Inactivity {
+    /// `None` while a client is connected.
+    unused_since: Option<Duration>,
+    /// The previous owner's note that the topic was unused. A client that comes ends it.
+    found: Option<Unused>,
+    /// The time of the load in ms since 1970, until clients have been given time to come back. A visit gives none: no client has
+    /// come for long.
+    loaded_ms: Option<u64>,
+    /// A client has come since the topic was loaded.
+    was_used: bool,
+    /// The broker was told last.
+    told_at: Option<Duration>,
+    /// No subscription is looked at before.
+    expire_not_before: Duration,
+}
+
+impl Inactivity {
+    /// The state of a topic that is loaded now.
+    pub(super) fn new(base: &Base, is_visit: bool) -> Self {
+        let found = base.log.stored().ok().and_then(|ml| ml.found_unused());
+        Inactivity {
+            unused_since: Some(base.now()),
+            found,
+            loaded_ms: (!is_visit).then(|| base.now_ms()),
+            ..Inactivity::default()
+        }
+    }
+
+    /// A producer or consumer has come, and may leave at once.
+    pub(super) fn note_use(&mut self) {
+        (self.unused_since, self.found, self.was_used) = (None, None, true);
+    }
+
+    /// How long the topic has had no client, under earlier owners too.
+    fn unused_for(&self, base: &Base) -> Option<Duration> {
+        let loaded = base.now().saturating_sub(self.unused_since?);
+        let noted = self.found.map_or(0, |found| base.now_ms().saturating_sub(found.since_ms));
+        Some(loaded.max(Duration::from_millis(noted)))
+    }
+}
+
+/// Returns since when something counts as unused after a load, such that it has [`READERS_BACK`] left before it goes: its clients
+/// may have been kept away by an outage. It gets that time only once, or frequent loads would keep it for ever.
+pub(crate) fn with_time_to_return(unused: Unused, age: Duration, now_ms: u64) -> u64 {
+    let (age_ms, back_ms) = (millis(age), millis(READERS_BACK));
+    if unused.since_ms.saturating_add(age_ms) <= unused.closed_ms.saturating_add(back_ms) {
+        return unused.since_ms;
+    }
+    unused.since_ms.max((now_ms + back_ms).saturating_sub(age_ms))
+}
+
+impl Upkeep {
+    /// When something may have been unused for long enough.
+    pub(super) fn inactivity_deadline(
+        &self,
+        now: Duration,
+        base: &Base,
+        subscriptions: &Subscriptions,
+    ) -> Option<Duration> {
+        let look = base.policies.inactive.as_ref().and_then(|rule| {
+            let since = self.inactivity.unused_since?;
+            let again = self.inactivity.told_at.map(|at| at + LOOK_AGAIN.max(rule.after));
+            let noted = self.inactivity.found.map(|found| {
+                let due_ms = found.since_ms.saturating_add(millis(rule.after));
+                now + Duration::from_millis(due_ms.saturating_sub(base.now_ms()))
+            });
+            let due = noted.map_or(since + rule.after, |noted| noted.min(since + rule.after));
+            Some(again.unwrap_or_default().max(due))
+        });
+        look.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()
+    }
+
+    /// Called after each batch of events; cheap when nothing is due.
+    pub(super) async fn keep_active(&mut self, rooms: &mut Rooms<'_>) {
+        let now = rooms.base.now();
+        match rooms.is_used() {
+            true => self.inactivity.note_use(),
+            false => _ = self.inactivity.unused_since.get_or_insert(now),
+        }
+        if let Some(loaded_ms) = self.inactivity.loaded_ms {
+            self.give_time_to_return(loaded_ms, rooms);
+        }
+        if self.inactivity_deadline(now, rooms.base, rooms.subscriptions).is_none_or(|at| at > now) {
+            return;
+        }
+        if self.next_expiry(now, rooms.base, rooms.subscriptions).is_some_and(|at| at <= now) {
+            Box::pin(self.expire_subscriptions(rooms)).await;
+        }
+        let Some(rule) = &rooms.base.policies.inactive else { return };
+        if self.inactivity.unused_for(rooms.base).is_some_and(|unused| unused >= rule.after) {
+            self.inactivity.told_at = Some(now);
+            if self.may_go(Duration::ZERO, rooms).is_ok() {
+                // There is no receiver where topics are not deleted.
+                let _ = rooms.base.env.unused.send(rooms.base.name.clone());
+            }
+        }
+    }
+
+    fn give_time_to_return(&mut self, loaded_ms: u64, rooms: &mut Rooms<'_>) {
+        let policies = &rooms.base.policies;
+        if policies.subscription_expiry.is_some() || rooms.base.now() >= self.readers_back_at {
+            self.inactivity.loaded_ms = None;
+        }
+        if let (Some(found), Some(rule)) = (&mut self.inactivity.found, policies.inactive) {
+            let age = rule.after.max(policies.retention.time.unwrap_or_default());
+            found.since_ms = with_time_to_return(*found, age, loaded_ms);
+        }
+        if let Some(age) = policies.subscription_expiry {
+            rooms.subscriptions.give_time_to_return(age, loaded_ms);
+        }
+    }
+
+    /// Returns the note for the next owner of a topic that closes without a client. The default policy gets none: it only deletes
+    /// empty topics, and the note costs a write.
+    pub(crate) fn unused_note(&self, rooms: &Rooms<'_>) -> Option<Unused> {
+        rooms.base.policies.inactive.filter(|rule| rule.keeps != Keeps::Anything && !rooms.is_used())?;
+        let closed_ms = rooms.base.now_ms();
+        Some(Unused {
+            since_ms: closed_ms.saturating_sub(millis(self.inactivity.unused_for(rooms.base)?)),
+            closed_ms,
+        })
+    }
+
+    /// Whether the policies let the topic be deleted. `before`: how long it had been unused when it was loaded.
+    pub(crate) fn may_go(&self, before: Duration, rooms: &Rooms<'_>) -> Result<(), TopicError> {
+        let kept = |why: &str| Err(TopicError::InUse(format!("the topic stays: {why}")));
+        let (base, subscriptions) = (&*rooms.base, &*rooms.subscriptions);
+        let Some(rule) = &base.policies.inactive else { return kept("its policies do not have it deleted") };
+        let Some(since) = self.inactivity.unused_since.filter(|_| !rooms.is_used()) else {
+            return kept("it has producers or consumers connected");
+        };
+        let before = if self.inactivity.was_used { Duration::ZERO } else { before };
+        let unused = base.now().saturating_sub(since) + before;
+        let unused = unused.max(self.inactivity.unused_for(base).unwrap_or_default());
+        let is_retained = match base.policies.retention {
+            Retention { time: None, .. } => true,
+            Retention { time: Some(time), .. } => unused < time,
+        };
+        if unused < rule.after || is_retained {
+            return kept("it was used not long ago");
+        }
+        let list = base.log.ledgers();
+        let is_marked = || base.terminated || base.log.stored().is_ok_and(|ml| !ml.properties().is_empty());
+        let holds_nothing = || {
+            // Offsets that consumers have stored must keep their meaning.
+            let has_entries = list.count_after(list.earliest()) > 0 || list.next_index() > Some(0);
+            !is_marked() && rooms.publishing.deduplication().is_none() && !has_entries
+        };
+        let is_alone = subscriptions.is_empty() && rooms.compaction.is_none();
+        let is_free = match rule.keeps {
+            Keeps::Backlogs => !subscriptions.have_backlog(list),
+            Keeps::Subscriptions => is_alone,
+            Keeps::Anything => is_alone && holds_nothing(),
+        };
+        if is_free { Ok(()) } else { kept("it has subscriptions or messages") }
+    }
+
+    /// When the next subscription expires, or its cursor is to record that it is unused; `now` if that is overdue.
+    pub(super) fn next_expiry(
+        &self,
+        now: Duration,
+        base: &Base,
+        subscriptions: &Subscriptions,
+    ) -> Option<Duration> {
+        let first = subscriptions.next_unused_for(base.policies.subscription_expiry?, now, base)?;
+        Some(first.max(self.inactivity.expire_not_before))
+    }
+
+    async fn expire_subscriptions(&mut self, rooms: &mut Rooms<'_>) {
+        let Some(age) = rooms.base.policies.subscription_expiry else { return };
+        let now_ms = rooms.base.now_ms();
+        if let Err(error) = rooms.subscriptions.record_unused(age, now_ms).await {
+            tracing::warn!(topic = %rooms.base.name, %error, "could not record that a subscription is unused; it is retried later");
+            self.inactivity.expire_not_before = rooms.base.now() + TRY_AGAIN;
+        }
+        for name in rooms.subscriptions.unused_for(age, rooms.base) {
+            match rooms.subscriptions.delete(&name, rooms.base).await {
+                Ok(()) => {
+                    tracing::info!(topic = %rooms.base.name, subscription = %name, "no consumer for {age:?}: this subscription has expired");
+                }
+                Err(error) => {
+                    tracing::warn!(topic = %rooms.base.name, subscription = %name, %error, "delete a subscription that has expired");
+                    self.inactivity.expire_not_before = rooms.base.now() + TRY_AGAIN;
+                }
+            }
+        }
+    }
+}

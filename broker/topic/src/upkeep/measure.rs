@@ -1,0 +1,44 @@
+//! What of a backlog only the ledgers know: its bytes and the age of its oldest entry.
+//!
+//! The last entry before a backlog tells how many bytes lie before it, and the first one when it was published.
+
+use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
+
+use crate::delivery::Finder;
+use crate::error::TopicError;
+use crate::stats::TopicStats;
+use crate::subscription::Begin;
+
+/// Makes the backlogs in the stats exact, beside the topic's task.
+pub(crate) async fn measure(
+    stats: &mut TopicStats,
+    begins: &[Begin],
+    list: &LedgerList,
+    reader: MlReader,
+    now_ms: u64,
+) -> Result<(), TopicError> {
+    stats.backlog_size = 0;
+    let finder = Finder::beside(list, reader.clone());
+    for Begin { subscription, first, around: (bytes, before) } in begins {
+        let Some(one) = stats.subscriptions.get_mut(&**subscription) else { continue };
+        let before = match before {
+            Some(position) => reader.length_at(*position).await,
+            None => Ok(0),
+        };
+        let before = before.map_err(|error| TopicError::Persistence(error.to_string()))?;
+        let bytes = bytes.saturating_sub(before);
+        one.backlog_size = i64::try_from(bytes).unwrap_or(i64::MAX);
+        stats.backlog_size = stats.backlog_size.max(bytes);
+        let Some(entry) = finder.read_at_or_after(*first).await? else { continue };
+        let published = entry.summary.publish_time;
+        one.earliest_msg_publish_time_in_backlog = published;
+        let oldest = &mut stats.earliest_msg_publish_time_in_backlogs;
+        if *oldest == 0 || published < *oldest {
+            *oldest = published;
+            let age_seconds = now_ms.saturating_sub(published) / 1000;
+            stats.oldest_backlog_message_age_seconds = i64::try_from(age_seconds).unwrap_or(i64::MAX);
+            stats.oldest_backlog_message_subscription_name = subscription.to_string();
+        }
+    }
+    Ok(())
+}

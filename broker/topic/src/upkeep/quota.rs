@@ -1,0 +1,103 @@
+//! Backlog quotas: what happens when subscriptions are too far behind, by bytes or by age.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use magnetar_proto::ids::Position;
+
+use super::{Rooms, Upkeep};
+use crate::error::TopicError;
+use crate::policies::QuotaAction;
+
+/// After an eviction this much of the quota is used, so that not every further entry causes one.
+const EVICT_TO_PERCENT: u64 = 90;
+
+/// Which quota is exceeded, while it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Breach {
+    Storage { bytes: u64, limit: u64, hold: bool },
+    Age { age: Duration, limit: Duration, hold: bool },
+}
+
+impl Breach {
+    fn is_storage(self) -> bool {
+        matches!(self, Breach::Storage { .. })
+    }
+
+    /// What a producer is told.
+    pub(super) fn error(self) -> TopicError {
+        match self {
+            Breach::Storage { bytes, limit, hold } => TopicError::BacklogFull {
+                message: format!(
+                    "the backlog of {bytes} bytes exceeds its quota of {limit}; let consumers catch up, or raise it"
+                ),
+                hold,
+            },
+            Breach::Age { age, limit, hold } => TopicError::BacklogFull {
+                message: format!(
+                    "the oldest message of the backlog is {} s old, and the quota is {} s; let consumers catch up, or raise it",
+                    age.as_secs(),
+                    limit.as_secs()
+                ),
+                hold,
+            },
+        }
+    }
+}
+
+impl Upkeep {
+    /// Compares the backlog with its quota in bytes, and with what is known of its age.
+    pub(super) fn check_storage_quota(&mut self, rooms: &mut Rooms<'_>) {
+        let no_age = self.oldest.is_none() || rooms.base.policies.age_quota.is_none();
+        if no_age && self.breach.is_some_and(|breach| !breach.is_storage()) {
+            self.breach = None;
+        }
+        let Ok(ml) = rooms.base.log.stored() else { return };
+        let bytes = rooms.subscriptions.slowest_mark().map_or(0, |mark| ml.bytes_after(mark));
+        match rooms.base.policies.storage_quota {
+            Some(quota) if bytes > quota.bytes => match quota.action {
+                QuotaAction::Evict => {
+                    let keep = quota.bytes / 100 * EVICT_TO_PERCENT;
+                    if let Some(last) = ml.position_leaving(keep) {
+                        evict(last, rooms);
+                    }
+                }
+                action => {
+                    let hold = action == QuotaAction::HoldProducers;
+                    self.send_producers_away(Breach::Storage { bytes, limit: quota.bytes, hold }, rooms);
+                }
+            },
+            _ if self.breach.is_some_and(Breach::is_storage) => self.breach = None,
+            _ => {}
+        }
+    }
+
+    /// Compares the age of the oldest entry of the backlog with its quota. What is to be evicted has been by then.
+    pub(super) fn check_age_quota(&mut self, published: u64, rooms: &mut Rooms<'_>) {
+        let age = Duration::from_millis(rooms.base.now_ms().saturating_sub(published));
+        match rooms.base.policies.age_quota {
+            Some(quota) if age > quota.age => match quota.action {
+                QuotaAction::Evict => {}
+                action => {
+                    let hold = action == QuotaAction::HoldProducers;
+                    self.send_producers_away(Breach::Age { age, limit: quota.age, hold }, rooms);
+                }
+            },
+            _ if self.breach.is_some_and(|breach| !breach.is_storage()) => self.breach = None,
+            _ => {}
+        }
+    }
+
+    fn send_producers_away(&mut self, breach: Breach, rooms: &mut Rooms<'_>) {
+        if self.breach.replace(breach).is_none() {
+            tracing::warn!(topic = %rooms.base.name, ?breach, "the backlog exceeds its quota: producers are sent away");
+            rooms.publishing.send_away(&breach.error());
+        }
+    }
+}
+
+fn evict(last: Position, rooms: &mut Rooms<'_>) {
+    tracing::warn!(topic = %rooms.base.name, up_to = %last, "the backlog exceeds its quota: its oldest entries are dropped");
+    rooms.subscriptions.expire_up_to(last, &BTreeSet::new(), rooms.base);
+    rooms.base.due.release = true;
+}

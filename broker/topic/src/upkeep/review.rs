@@ -1,0 +1,137 @@
+//! A review reads a few entries beside the topic's task, to find what has expired and what may be compacted.
+
+use magnetar_broker_log::managed_ledger::{MarkDelete, Retention};
+use magnetar_proto::ids::{EntryId, Position};
+
+use super::age::millis;
+use super::by_age::ByAge;
+use crate::compaction::{Compacted, CompactedExpiry};
+use crate::error::TopicError;
+use crate::index::{Located, Locator};
+
+/// The last entry that retention has ended for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Expired {
+    pub(super) position: Position,
+    /// The index that follows it, in an indexed topic.
+    pub(super) end_index: Option<u64>,
+}
+
+pub(super) struct Review {
+    pub(super) log: ByAge,
+    pub(super) locator: Option<Locator>,
+    /// `None`: nothing expires.
+    pub(super) limits: Option<Retention>,
+    /// The result of the previous review.
+    pub(super) expired: Option<Expired>,
+    /// No entry of the log behind this mark may expire.
+    pub(super) up_to: MarkDelete,
+    /// The compacted ledger, if retention applies to it.
+    pub(super) compacted: Option<Compacted>,
+    /// Where the part of the log begins that is not compacted, and the age at which it may be. `None`: compaction is not due.
+    pub(super) dirty: Option<(MarkDelete, u64)>,
+}
+
+/// The result of a review. Times are in ms since 1970.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) expired: Option<Expired>,
+    /// When the next entry that can expire was stored.
+    pub(super) oldest_ms: Option<u64>,
+    pub(super) compacted: Option<CompactedExpiry>,
+    /// When the first entry that is not compacted was stored.
+    pub(super) dirty_since_ms: Option<u64>,
+    /// The last entry that is old enough to be compacted.
+    pub(super) cleanable: Option<Position>,
+}
+
+impl Review {
+    pub(super) async fn run(&self) -> Result<Findings, TopicError> {
+        let mut found = Findings { expired: self.expired, ..Findings::default() };
+        if let Some(limits) = self.limits {
+            self.find_expired(limits, &mut found).await?;
+        }
+        if let Some((mark, lag_ms)) = self.dirty {
+            let from = self.log.list.next_after(mark);
+            found.dirty_since_ms = self.log.at(from).await?.map(|(_, since)| since);
+            found.cleanable = self.log.last_older(from, lag_ms).await?;
+        }
+        Ok(found)
+    }
+
+    async fn find_expired(&self, limits: Retention, found: &mut Findings) -> Result<(), TopicError> {
+        let list = &self.log.list;
+        let passed = self.expired.map(|expired| MarkDelete::after(expired.position));
+        let from = list.next_after(passed.map_or(list.earliest(), |passed| passed.max(list.earliest())));
+        let (mut last, mut bytes_left) = (None, None);
+        if let Some(bytes) = limits.size_bytes {
+            // The compacted ledger stands for the log up to its horizon.
+            let counted =
+                self.compacted.as_ref().map_or(from, |compacted| list.next_valid(compacted.horizon()));
+            let (beyond, left) = self.beyond(from.max(counted), bytes).await?;
+            (last, bytes_left) = (beyond, Some(left));
+        }
+        let before_ms = limits.time.map(|time| (self.log.now_ms + 1).saturating_sub(millis(time)));
+        if let Some(before_ms) = before_ms {
+            let young = self.log.first_since(from, before_ms).await?;
+            found.oldest_ms = young.filter(|(young, _)| self.up_to.covers(*young)).map(|(_, since)| since);
+            last = last.max(young.map_or(list.last_confirmed(), |(young, _)| list.previous(young)));
+        }
+        if let Some(position) =
+            last.min(self.up_to.position()).filter(|last| from <= *last && list.holds(*last))
+        {
+            found.expired = Some(Expired { position, end_index: self.end_index(position).await? });
+        }
+        if let Some(compacted) = &self.compacted {
+            let expiry = compacted.expiry(before_ms, bytes_left).await?;
+            let last = expiry.last.map(|(position, end_index)| Expired { position, end_index });
+            found.expired = found.expired.max(last);
+            found.oldest_ms = found.oldest_ms.into_iter().chain(expiry.next_ms).min();
+            found.compacted = Some(expiry);
+        }
+        Ok(())
+    }
+
+    /// Finds the last entry from `from` on that at least `bytes` follow. Also returns by how much the log falls short of `bytes`.
+    async fn beyond(&self, from: Position, mut bytes: u64) -> Result<(Option<Position>, u64), TopicError> {
+        let list = &self.log.list;
+        for (id, info) in list.iter().rev().take_while(|(id, _)| *id >= from.ledger_id) {
+            let first = if id == from.ledger_id { from.entry_id.0 } else { 0 };
+            let entries = list.confirmed_count(id);
+            if entries <= first {
+                continue;
+            }
+            let length_of = async |count: u64| {
+                let Some(last) = count.checked_sub(1) else { return Ok(0) };
+                let length = self.log.reader.length_at(Position::new(id, EntryId(last))).await;
+                length.map_err(|error| TopicError::Persistence(error.to_string()))
+            };
+            let total = if info.closed_size() > 0 { info.closed_size() } else { length_of(entries).await? };
+            let size = total.saturating_sub(length_of(first).await?);
+            if size < bytes {
+                bytes -= size;
+                continue;
+            }
+            // Invariant: enough bytes follow the first `low` entries, and too few follow the first `high`.
+            let (mut low, mut high) = (first, entries);
+            while high - low > 1 {
+                let middle = low + (high - low) / 2;
+                if total.saturating_sub(length_of(middle).await?) >= bytes {
+                    low = middle;
+                } else {
+                    high = middle;
+                }
+            }
+            return Ok((list.previous(Position::new(id, EntryId(low))).filter(|last| from <= *last), 0));
+        }
+        Ok((None, bytes))
+    }
+
+    async fn end_index(&self, position: Position) -> Result<Option<u64>, TopicError> {
+        let Some(locator) = &self.locator else { return Ok(None) };
+        let known = self
+            .expired
+            .and_then(|known| Some(Located { position: known.position, end_index: known.end_index? }));
+        Ok(Some(locator.locate(position, known).await?.end_index))
+    }
+}
