@@ -1,7 +1,6 @@
 //! `/broker-stats`: load, metrics and statistics of this broker.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Json;
@@ -10,6 +9,7 @@ use magnetar_broker_core::balance::{BrokerRecord, BundleStats, Parts};
 use magnetar_broker_topic::TopicStats;
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::usage;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -63,7 +63,7 @@ fn cpu_percent(now: Duration) -> f64 {
     const WINDOW: Duration = Duration::from_secs(5);
     static BEFORE: Mutex<(Duration, Duration)> = Mutex::new((Duration::ZERO, Duration::ZERO));
     let spent = usage::cpu_time().unwrap_or_default();
-    let mut before = BEFORE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut before = BEFORE.lock();
     let ((began, had), seconds) = (*before, now.saturating_sub(before.0).as_secs_f64());
     if now >= began + WINDOW {
         *before = (now, spent);

@@ -3,8 +3,8 @@
 //! One message is under way at a time, shared by all who ask, in one topic of this broker. While it cannot be stored it stays
 //! the only one: however often and by however many the broker is asked meanwhile, nothing gathers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Extension;
@@ -17,6 +17,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::{api, entry};
+use parking_lot::Mutex;
 
 use super::error::{AdminError, AdminResult};
 use super::routes::Need::Metrics;
@@ -88,7 +89,7 @@ impl HealthCheck {
     }
 
     fn test(&self, service: &Arc<BrokerService>, now: Duration) -> Test {
-        let mut last = self.test.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.test.lock();
         if let Some(test) = &*last
             && (test.outcome.peek().is_none() || now.saturating_sub(test.began) < FRESH)
         {

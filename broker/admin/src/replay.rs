@@ -3,7 +3,7 @@
 //! A letter is durable there before it is acknowledged here. A call may be repeated after an error; a message may then be twice
 //! in its topic. Pulsar does not have this path.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -12,6 +12,7 @@ use magnetar_broker_core::access::{Denied, Permission, Scope};
 use magnetar_broker_topic::{Acked, Handle, History, Returned, returned};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto::ids::Position;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -42,7 +43,7 @@ type Claim = (TopicName, String);
 impl UnderWay {
     fn claim(&self, topic: &TopicName, subscription: &str) -> AdminResult<Arc<Claim>> {
         let claim = Arc::new((topic.clone(), subscription.to_owned()));
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|other| other.strong_count() > 0);
         if all.iter().filter_map(Weak::upgrade).any(|other| other == claim) {
             return Err(AdminError::conflict(format!(

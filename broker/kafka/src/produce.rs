@@ -157,7 +157,7 @@ impl Producing {
             );
             return missing.into_iter().map(|key| (key, full.clone())).collect();
         }
-        let (client, now, joined) = (&self.client, self.now, &std::sync::Mutex::new(Vec::new()));
+        let (client, now, joined) = (&self.client, self.now, &parking_lot::Mutex::new(Vec::new()));
         let open = |(key, producer_id): (Key, u64)| async move {
             let enter = |opened: Opened| async move {
                 if context.service.enforces_schema(&opened.topic).await? {
@@ -169,7 +169,7 @@ impl Producing {
                 let (settings, bounds) =
                     (context.for_producers(&opened.topic).await?, opened.handle.index().await?);
                 let key = ProducerKey { connection: client.connection(), producer_id };
-                joined.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(opened.handle.clone());
+                joined.lock().push(opened.handle.clone());
                 opened.handle.add_producer(AddProducer::shared(key, Arc::clone(client))).await?;
                 Ok(Session { opened, key, settings, bounds, used_at: now })
             };
@@ -181,7 +181,7 @@ impl Producing {
         let opened: Vec<_> =
             stream::iter(numbered).map(open).buffer_unordered(TOPICS_AT_A_TIME).collect().await;
         self.joined.retain(|topic| !topic.is_closed());
-        for topic in joined.lock().unwrap_or_else(std::sync::PoisonError::into_inner).drain(..) {
+        for topic in joined.lock().drain(..) {
             if !self.joined.iter().any(|known| known.same_topic(&topic)) {
                 self.joined.push(topic);
             }

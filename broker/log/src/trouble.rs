@@ -6,8 +6,9 @@
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Pause between two lines about a failure that goes on.
 const AGAIN: Duration = Duration::from_secs(300);
@@ -53,7 +54,7 @@ impl Trouble {
     /// It failed for `whose`, a topic or cursor.
     pub fn failed(&self, now: Duration, whose: &str, error: &dyn Display) {
         let due = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             let due = state.failed(self.is_on.load(Ordering::Relaxed), now);
             self.is_on.fetch_or(due.is_some(), Ordering::Relaxed);
             due
@@ -70,8 +71,7 @@ impl Trouble {
     /// It succeeded, which ends the failure.
     pub fn worked(&self) {
         if self.is_on.load(Ordering::Relaxed) && self.is_on.swap(false, Ordering::Relaxed) {
-            let untold =
-                std::mem::take(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).untold);
+            let untold = std::mem::take(&mut self.state.lock().untold);
             tracing::info!(failures = untold, "can {} again", self.what);
         }
     }

@@ -3,11 +3,12 @@
 //! A topic writes them when they change after a quiet time, and then not again for [`PERIOD`]. Meanwhile they are marked as
 //! stale, and a reader asks the topic. So a list wakes the active topics only.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use magnetar_proto::ids::Position;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::actor::Topic;
 
@@ -74,7 +75,7 @@ impl Label {
     }
 
     fn written(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+        self.written.lock()
     }
 }
 

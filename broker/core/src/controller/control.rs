@@ -1,12 +1,13 @@
 //! A controller's turn at one topic: the record as it was read, and the version that its next write must find.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use magnetar_broker_topic::TopicError;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op, Version};
 use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::OwnedMutexGuard;
 
@@ -23,7 +24,7 @@ pub(super) struct Turns(Mutex<HashMap<TopicName, Weak<tokio::sync::Mutex<()>>>>)
 impl Turns {
     async fn wait(&self, topic: &TopicName) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.0.lock();
             turns.retain(|_, turn| turn.strong_count() > 0);
             let turn = turns.get(topic).and_then(Weak::upgrade).unwrap_or_default();
             turns.insert(topic.clone(), Arc::downgrade(&turn));

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -12,6 +12,7 @@ use magnetar_common::layout;
 use magnetar_common::metadata::WatchEvent;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::growth::Growth;
@@ -44,7 +45,7 @@ impl<K, V> Default for Shared<K, V> {
 
 impl<K: Clone + Eq + Hash, V: Default> Shared<K, V> {
     fn all(&self) -> MutexGuard<'_, HashMap<K, Weak<V>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn get(&self, key: &K) -> Option<Arc<V>> {

@@ -2,8 +2,8 @@
 //! a consumer has joined, or the owner of one of its segments has found it hot. A settled topic is not even remembered.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
@@ -12,6 +12,7 @@ use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -51,7 +52,7 @@ pub(super) struct Wanted {
 
 impl Wanted {
     pub(super) fn add(&self, topic: &TopicName) {
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner).insert(topic.clone());
+        self.topics.lock().insert(topic.clone());
         self.added.notify_one();
     }
 
@@ -60,7 +61,7 @@ impl Wanted {
     }
 
     fn take(&self) -> HashSet<TopicName> {
-        std::mem::take(&mut self.topics.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.topics.lock())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Dynamic configuration: settings that operators change while brokers run, under Pulsar's names. Most are the defaults of policies.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use magnetar_broker_topic::dispatch::Limits;
 use magnetar_common::layout;
@@ -207,7 +207,7 @@ impl NamespaceStore {
     /// The settings as stored now, or as they were read since the last change.
     pub async fn broker_settings(&self) -> Result<Arc<BrokerSettings>, StoreError> {
         let changes = self.policy_changes().count();
-        let remembered = self.settings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let remembered = self.settings.lock().clone();
         if let Some((_, settings)) = remembered.filter(|(at, _)| *at == changes) {
             return Ok(settings);
         }
@@ -216,7 +216,7 @@ impl NamespaceStore {
         let mut texts = (*self.started_with).clone();
         texts.extend(stored.unwrap_or_default());
         let settings = Arc::new(BrokerSettings { texts });
-        let mut remembered = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = self.settings.lock();
         *remembered = Some((changes, Arc::clone(&settings)));
         Ok(settings)
     }

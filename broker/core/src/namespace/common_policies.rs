@@ -1,6 +1,6 @@
 //! The policies that all topics of a namespace share, read from its records.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{try_join_all, try_join3};
 use magnetar_broker_message::schemas::{Rule, Strategy};
@@ -112,7 +112,7 @@ impl NamespaceStore {
 
     /// As read since the last change: every new topic asks, and mostly there are none.
     async fn resource_group_names(&self) -> Result<Arc<[String]>, StoreError> {
-        let remembered = || self.group_names.lock().unwrap_or_else(PoisonError::into_inner);
+        let remembered = || self.group_names.lock();
         let changes = self.policy_changes().count();
         if let Some((_, names)) = remembered().clone().filter(|(at, _)| *at == changes) {
             return Ok(names);

@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join};
 use magnetar_broker_message::schemas::Rule;
 use magnetar_broker_topic::policies::{Grants, PolicyError, PolicySource, TopicPolicies};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value};
 
 use super::common_policies::CommonPolicies;
@@ -86,7 +87,7 @@ impl PolicyCache {
 
     /// The cache, cleared if policies have changed.
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = self.memory.lock();
         let changes = self.changes().count();
         if memory.changes != changes {
             *memory = Memory { changes, ..Memory::default() };

@@ -1,12 +1,13 @@
 //! Clusters, tenants and namespaces.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part, decode};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::broker_settings::BrokerSettings;

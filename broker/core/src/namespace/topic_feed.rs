@@ -1,13 +1,14 @@
 //! Lists of a namespace's topics for clients that watch it: one list a namespace, read again when records change.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Watch, WatchEvent};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::error::StoreError;
@@ -102,7 +103,7 @@ impl TopicFeeds {
     }
 
     fn feeds(&self) -> MutexGuard<'_, HashMap<NamespaceName, watch::Sender<Listed>>> {
-        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.feeds.lock()
     }
 }
 

@@ -3,10 +3,10 @@
 //! One that waits for a rate may wait for long, so each tenant has a budget of its own for those: it cannot use up that of all.
 
 use std::collections::HashMap;
-use std::sync::{PoisonError, RwLock};
 
 use magnetar_broker_topic::Handle;
 use magnetar_common::budget::ByteBudget;
+use parking_lot::RwLock;
 
 use super::BrokerService;
 
@@ -24,10 +24,10 @@ impl BrokerService {
         }
         // `domain://tenant/…`
         let (tenant, budgets) = (topic.name().split('/').nth(2).unwrap_or_default(), &self.limited_budgets.0);
-        if let Some(budget) = budgets.read().unwrap_or_else(PoisonError::into_inner).get(tenant) {
+        if let Some(budget) = budgets.read().get(tenant) {
             return budget.clone();
         }
-        let mut budgets = budgets.write().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = budgets.write();
         budgets
             .entry(tenant.to_owned())
             .or_insert_with(|| ByteBudget::new(self.publish_budget.limit() / PART))

@@ -1,13 +1,14 @@
 //! The open connections of all protocols.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magnetar_broker_topic::ConnectionId;
 use magnetar_common::clock::SharedClock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// One client's connection, whatever protocol it speaks.
 pub trait Connection: Send + Sync + 'static {
@@ -70,7 +71,7 @@ impl Connections {
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
-        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.open.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::memory;
 use magnetar_common::runtime::in_background;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
+use parking_lot::Mutex;
 
 use super::BrokerService;
 use crate::namespace::{NamespaceStore, StoreError};
@@ -120,7 +121,7 @@ impl BrokerService {
 
 impl Listings {
     fn of(&self, name: &str) -> Arc<Tenant> {
-        let mut tenants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.0.lock();
         tenants.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let unread = ByteBudget::new(memory::fitting(UNREAD_BYTES_MAX));
             let tenant = Arc::new(Tenant { last: Arc::default(), readings: AtomicU64::new(0), unread });

@@ -19,7 +19,7 @@ pub mod peers;
 mod searches;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_common::Environment;
@@ -30,6 +30,7 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
 
 pub use census::Census;
 pub use connections::{Connection, Connections};
@@ -174,7 +175,7 @@ impl BrokerService {
 
     /// For the leader: takes which part of resource groups' rates a broker uses, and gives the part that it may use.
     pub fn divide_rates(&self, broker: &str, used: BTreeMap<String, Parts>) -> BTreeMap<String, Parts> {
-        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = self.shares.lock();
         shares.tell(self.clock.now(), broker, used)
     }
 }

@@ -1,9 +1,10 @@
 //! Bounds the searches of people, through messages and through topics: they must not slow the messages themselves.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use magnetar_common::runtime::in_background;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Each holds a few MiB at most.
@@ -27,7 +28,7 @@ impl Searches {
     /// To be held as long as the search lasts. Each kind has places of its own: one that has no end must not keep out the others.
     pub fn admit(&self, tenant: &str, kind: &str) -> Result<OwnedSemaphorePermit, TooManySearches> {
         let key = [tenant, kind].map(str::to_owned);
-        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenants.lock();
         tenants.retain(|_, places| places.strong_count() > 0);
         let places = tenants
             .get(&key)

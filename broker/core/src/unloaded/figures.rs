@@ -1,10 +1,10 @@
 //! The last figures of topics that are not in memory, and when each is due. Their number is limited.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use magnetar_broker_topic::{Gauges, TopicStats};
 use magnetar_common::topic_name::TopicName;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::stored_topic::Due;
 
@@ -139,7 +139,7 @@ impl Unloaded {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

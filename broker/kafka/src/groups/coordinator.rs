@@ -4,7 +4,7 @@
 //! topic closes; whatever waits is then told to look for the coordinator again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_message::{Format, conversion};
@@ -14,6 +14,7 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
 use magnetar_proto::kafka::record::Record;
 use magnetar_proto::kafka::{Code, batch};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::assignors::Subscribed;
@@ -60,7 +61,7 @@ impl Coordinators {
     where
         F: Future<Output = Result<InProcess, String>> + Send + 'static,
     {
-        let slot = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner)[shard as usize];
+        let slot = &mut self.0.lock()[shard as usize];
         slot.take_if(|known| known.requests.is_closed());
         let start = || {
             let ((requests, requested), loaded) = (mpsc::channel(WAITING_MAX), Signal::new());
@@ -78,13 +79,13 @@ impl Coordinators {
             Coordinator { requests, loaded, last_purge: Arc::new(Mutex::new(seen)), seen }
         };
         let running = slot.get_or_insert_with(start);
-        let seen = *running.last_purge.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = *running.last_purge.lock();
         Coordinator { seen, ..running.clone() }
     }
 
     /// Those that serve.
     pub(crate) fn running(&self) -> Vec<Coordinator> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.iter()
             .flatten()
             .filter(|one| one.loaded.is_given() && !one.requests.is_closed())
@@ -114,8 +115,7 @@ impl Coordinator {
         let last_purge = Arc::clone(&self.last_purge);
         self.call(move |table| {
             table.purge(purge);
-            *last_purge.lock().unwrap_or_else(PoisonError::into_inner) =
-                LastPurge { count: table.purges.count(), at: table.out.now };
+            *last_purge.lock() = LastPurge { count: table.purges.count(), at: table.out.now };
             Ok(())
         })
         .await

@@ -1,13 +1,13 @@
 //! Topics as Kafka's clients know them: each has partitions and an id.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::checksum::{crc32, crc32c, murmur3_32};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Kafka;
 
@@ -51,7 +51,7 @@ struct Remembered {
 
 impl Catalog {
     fn lock(&self) -> MutexGuard<'_, Remembered> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

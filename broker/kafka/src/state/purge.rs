@@ -1,13 +1,13 @@
 //! Sends a purge to every coordinator of the cluster, and keeps clients from storing groups in a deleted namespace.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::Method;
 use futures::future::try_join_all;
 use magnetar_broker_core::namespace::StoreError;
 use magnetar_common::topic_name::{InvalidName, NamespaceName};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::Kafka;
@@ -66,7 +66,7 @@ struct Reading {
 
 impl LiveNamespaces {
     fn lock(&self) -> MutexGuard<'_, HashMap<NamespaceName, Reading>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,6 @@
 //! state. The cursor's head in the metadata store names that ledger.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, versi
 use magnetar_common::{layout, topic_name};
 use magnetar_ledger::{Event, LedgerError, Reader, Writer};
 use magnetar_proto::ids::{EntryId, LedgerId};
+use parking_lot::Mutex;
 
 use super::codec;
 use super::error::CursorError;
@@ -486,7 +486,7 @@ struct Exclusive<T>(Mutex<T>);
 
 impl<T> Exclusive<T> {
     fn get_mut(&mut self) -> &mut T {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
+        self.0.get_mut()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Reads entries across the ledgers of a topic.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_ledger::{Client, LedgerError, Reader};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use super::error::MlError;
@@ -59,11 +60,11 @@ impl Shared {
     }
 
     fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 
     fn cache(&self) -> MutexGuard<'_, Vec<Reader>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     fn cached(&self, id: LedgerId) -> Option<Reader> {

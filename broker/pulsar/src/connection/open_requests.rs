@@ -3,9 +3,9 @@
 //! Watchers of topics, sessions for a topic's layout and memberships of groups are kept here, each kind by itself.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use magnetar_common::shutdown::Signal;
+use parking_lot::{Mutex, MutexGuard};
 
 /// One kind of them on one connection, by their ids; giving the signal ends one.
 pub(crate) struct OpenRequests {
@@ -64,7 +64,7 @@ impl OpenRequests {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

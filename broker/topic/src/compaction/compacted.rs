@@ -1,7 +1,7 @@
 //! Reading what a compaction has left.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::entry::parse;
@@ -10,6 +10,7 @@ use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::MessageMetadata;
 use magnetar_proto::pulsar::entry::split;
 use magnetar_proto::pulsar::stamp::Stamp;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
 use super::entry::{self, Stored};
@@ -295,7 +296,7 @@ fn after(position: Position) -> Position {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Index of the last message of a batch that compaction has left.

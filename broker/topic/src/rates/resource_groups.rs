@@ -1,8 +1,9 @@
 //! Rates that the topics of several namespaces share.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::throttle::Shared;
 use crate::policies::ResourceGroup;
@@ -21,7 +22,7 @@ pub(crate) struct Group {
 impl ResourceGroups {
     /// Holds the topics of this group to its rates from now on.
     pub(crate) fn join(&self, group: &ResourceGroup) -> Group {
-        let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.0.lock();
         // Those that no topic belongs to any more.
         groups.retain(|name, held| *name == group.name || held.publishing.is_held());
         let held = groups.entry(group.name.clone()).or_insert_with_key(|name| Group {
@@ -35,14 +36,14 @@ impl ResourceGroups {
 
     /// Which part of each group's rates, of publishing and of delivery, was used since this was asked last.
     pub fn used(&self, now: Duration) -> BTreeMap<String, [f64; 2]> {
-        let groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.0.lock();
         let used = |group: &Group| [group.publishing.used(now), group.delivering.used(now)];
         groups.iter().map(|(name, group)| (name.clone(), used(group))).collect()
     }
 
     /// Other brokers have the rest of these rates.
     pub fn set_parts(&self, parts: &BTreeMap<String, [f64; 2]>, now: Duration) {
-        let groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.0.lock();
         for (name, [publishing, delivering]) in parts {
             if let Some(group) = groups.get(name) {
                 group.publishing.set_part(*publishing, now);

@@ -2,10 +2,11 @@
 //!
 //! After a pause a period's worth passes at once; what goes beyond is made up for before anything passes again.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::rate_limiter::RateLimiter;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::policies::Rate;
 
@@ -109,7 +110,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Common> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,7 +4,7 @@
 //! reached, topics that are open stay open: if another broker took them over, their next write fails.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,14 +50,14 @@ pub struct Cluster {
     /// The registration without its load.
     pub(super) record: BrokerRecord,
     /// The same with the newest load that was measured, of each bundle too.
-    pub(super) reported: std::sync::Mutex<BrokerRecord>,
+    pub(super) reported: parking_lot::Mutex<BrokerRecord>,
     /// The value of the keys of bundles that it owns.
     pub(super) owner_json: Bytes,
     pub(super) boundaries: Boundaries,
     pub(super) table: Table,
     pub(super) directory: Directory,
     pub(super) probe: Probe,
-    pub(super) placement: std::sync::Mutex<Placement>,
+    pub(super) placement: parking_lot::Mutex<Placement>,
     /// The lease that bundles are held by; `None` while there is none that certainly lives.
     pub(super) session: watch::Sender<Option<LeaseId>>,
     /// When the process was last seen running, in ms of the clock: one that was stopped has to ask again.
@@ -91,7 +91,7 @@ impl Cluster {
             table: Table::default(),
             directory: Directory::follow(Arc::clone(&metadata), Arc::clone(&clock)).await?,
             probe: Probe::new(Arc::clone(&environment.network), Arc::clone(&clock)),
-            placement: std::sync::Mutex::default(),
+            placement: parking_lot::Mutex::default(),
             session: watch::Sender::new(None),
             pulse_ms: AtomicU64::new(0),
             leading: AtomicBool::new(false),
@@ -103,7 +103,7 @@ impl Cluster {
             turns: std::array::from_fn(|_| Mutex::new(())),
             name: settings.name,
             lease: settings.lease,
-            reported: std::sync::Mutex::new(settings.record.clone()),
+            reported: parking_lot::Mutex::new(settings.record.clone()),
             record: settings.record,
             owner_json: owner_json.into(),
             metadata,
@@ -138,7 +138,7 @@ impl Cluster {
 
     /// This broker's load as measured last, with that of each of its bundles.
     pub fn report(&self) -> BrokerRecord {
-        self.reported.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.reported.lock().clone()
     }
 
     /// Where namespaces are cut.
@@ -178,7 +178,7 @@ impl Cluster {
 
     /// For the leader: the next lookup of a bundle without an owner leads to this broker.
     pub fn intend(&self, bundle: &str, broker: &str) {
-        let mut placement = self.placement.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut placement = self.placement.lock();
         placement.intend(self.clock.now(), bundle, broker);
     }
 

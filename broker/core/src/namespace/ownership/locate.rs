@@ -1,7 +1,6 @@
 //! Lookups: which broker serves a topic, or is to serve it.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -237,7 +236,7 @@ impl Cluster {
         Ok(candidates)
     }
 
-    pub(super) fn placement(&self) -> std::sync::MutexGuard<'_, Placement> {
-        self.placement.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn placement(&self) -> parking_lot::MutexGuard<'_, Placement> {
+        self.placement.lock()
     }
 }

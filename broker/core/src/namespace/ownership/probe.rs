@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::Network;
+use parking_lot::Mutex;
 
 /// How long an answer counts.
 const FRESH: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ impl Probe {
         listening
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Duration, bool)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> parking_lot::MutexGuard<'_, HashMap<String, (Duration, bool)>> {
+        self.known.lock()
     }
 }

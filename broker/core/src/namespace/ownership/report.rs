@@ -2,7 +2,7 @@
 //! noticeably.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
@@ -51,7 +51,7 @@ impl Cluster {
             }
             let report = self.measure().await;
             let (now, load) = (self.clock.now(), report.load());
-            *self.reported.lock().unwrap_or_else(PoisonError::into_inner) = report;
+            *self.reported.lock() = report;
             let Some(lease) = *self.session.borrow() else { continue };
             if self.draining.is_given() {
                 return;

@@ -3,10 +3,10 @@
 //! Must never know of the metadata store: the code that changes a record there changes the table too, under the bundle's turn.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::NamespaceName;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// A bundle of a namespace.
@@ -117,6 +117,6 @@ impl Table {
     }
 
     fn held(&self) -> MutexGuard<'_, HashMap<NamespaceName, Ranges>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }

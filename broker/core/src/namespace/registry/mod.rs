@@ -4,7 +4,7 @@ mod admission;
 mod deleting;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -15,6 +15,7 @@ use magnetar_broker_topic::{CloseReason, Departed, Handle, TopicError};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use self::admission::{Intent, existing};
@@ -475,6 +476,6 @@ impl TopicRegistry {
     }
 
     fn slots(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 }
