@@ -1,8 +1,9 @@
 //! Clocks behind a trait, so that tests can move time.
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
@@ -74,7 +75,7 @@ impl ManualClock {
 
     /// Moves time forwards and wakes every sleeper whose time has come, earliest first.
     pub fn advance(&self, by: Duration) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.now += by;
         let first_later = (state.now, u64::MAX);
         let later = state.timers.split_off(&first_later);
@@ -85,19 +86,13 @@ impl ManualClock {
 
     /// How many sleepers wait.
     pub fn sleepers(&self) -> usize {
-        self.state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .timers
-            .values()
-            .filter(|t| !t.is_closed())
-            .count()
+        self.state.lock().timers.values().filter(|t| !t.is_closed()).count()
     }
 }
 
 impl Clock for ManualClock {
     fn now(&self) -> Duration {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).now
+        self.state.lock().now
     }
 
     fn unix_ms(&self) -> u64 {
@@ -105,7 +100,7 @@ impl Clock for ManualClock {
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if duration.is_zero() {
             return Box::pin(async {});
         }

@@ -25,6 +25,7 @@ pub mod storage;
 pub mod telemetry;
 pub mod text;
 pub mod topic_name;
+mod unwind_safety;
 pub mod usage;
 
 pub use environment::Environment;

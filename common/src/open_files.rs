@@ -13,9 +13,9 @@
 //! ```
 
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// What to do about a low limit, for messages.
@@ -94,7 +94,7 @@ pub struct Refusals(Mutex<(Option<Duration>, u64)>);
 impl Refusals {
     /// Counts one more. `Some` when a line is due: how many there were since the last one.
     pub fn count(&self, now: Duration) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.1 += 1;
         if state.0.is_some_and(|told| now < told + TELL_EVERY) {
             return None;

@@ -1,8 +1,9 @@
 //! Random numbers behind a trait, so that a test can repeat a run by its seed.
 
+use parking_lot::Mutex;
 use rand::rngs::{StdRng, SysRng};
 use rand::{Rng, SeedableRng, TryRng};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// A random source shared by all parts of a role.
 pub type SharedRandom = Arc<dyn Random>;
@@ -58,6 +59,6 @@ impl SeededRandom {
 
 impl Random for SeededRandom {
     fn next_u64(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.0.lock().next_u64()
     }
 }

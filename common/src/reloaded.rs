@@ -3,7 +3,8 @@
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// A file as it was read.
 #[derive(PartialEq, Eq)]
@@ -49,7 +50,7 @@ impl<T: Clone, E: From<Unreadable> + Display> FromFiles<T, E> {
     /// Reads the files and gives the value for them. Blocks for as long as the file system does.
     pub(crate) fn current(&self) -> T {
         let files = read_all(&self.paths).map_err(E::from);
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         if !files.as_ref().is_ok_and(|files| *files == made.0) {
             match files.and_then(|files| Ok(((self.make)(&files)?, files))) {
                 Ok((value, files)) => {

@@ -8,9 +8,10 @@ mod repeats;
 
 use std::io::Write;
 use std::panic::PanicHookInfo;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -48,14 +49,14 @@ pub fn init() {
         let _ = writeln!(std::io::stderr(), "magnetar: nothing is logged: no thread for it: {error}");
     }
     std::panic::set_hook(Box::new(report_panic));
-    for warning in std::mem::take(&mut *EARLY.lock().unwrap_or_else(PoisonError::into_inner)) {
+    for warning in std::mem::take(&mut *EARLY.lock()) {
         tracing::warn!("{warning}");
     }
 }
 
 /// A warning from before [`init`], which logs it. A process that never logs keeps it to itself.
 pub fn warn_early(text: String) {
-    EARLY.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    EARLY.lock().push(text);
 }
 
 /// Writes a line to standard error as it is, behind the log lines before it. Never dropped. For the last

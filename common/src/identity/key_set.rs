@@ -1,12 +1,13 @@
 //! JSON Web Key Sets (RFC 7517), and following the one that an identity provider publishes.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Uri;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 
@@ -74,7 +75,7 @@ impl Published {
     }
 
     pub(super) fn known(&self) -> Known {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.known.lock().clone()
     }
 
     /// For a token of an unknown key: resolves when the set was fetched just now, or could not be.
@@ -104,7 +105,7 @@ impl Published {
         let this = self.clone();
         Some(tokio::task::spawn_blocking(move || {
             let outcome = this.fetch();
-            let mut known = this.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = this.known.lock();
             known.is_current = outcome.is_ok();
             match outcome {
                 Ok(keys) => known.keys = keys.into(),

@@ -6,8 +6,9 @@ use super::tree::{Change, Pending, Tree, check_key};
 use super::watch::{Watch, Watchers};
 use super::{MetadataStore, Result};
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -32,7 +33,7 @@ struct State {
 
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Watchers are told under the state's lock, so that they hear changes in their order.

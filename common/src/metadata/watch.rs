@@ -1,8 +1,8 @@
 //! Watching a prefix.
 
 use super::ops::Version;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// Events that may wait for a slow watcher; beyond it the watcher is told to list again, so memory stays bounded.
@@ -58,7 +58,7 @@ pub(super) struct Watcher {
 impl Watchers {
     pub(super) fn add(&self, prefix: &str) -> Watch {
         let (watcher, watch) = Watcher::new(prefix);
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         // Without this, watches of a store that never changes would pile up.
         all.retain(|watcher| !watcher.events.is_closed());
         all.push(watcher);
@@ -66,18 +66,18 @@ impl Watchers {
     }
 
     pub(super) fn of(&self, key: &str) -> usize {
-        let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.lock();
         all.iter().filter(|watcher| key.starts_with(&watcher.prefix) && !watcher.events.is_closed()).count()
     }
 
     /// Ends every watch.
     pub(super) fn end(&self) {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.all.lock().clear();
     }
 
     /// Sends the events to the watches of their prefixes. Must be called in the order of the changes.
     pub(super) fn notify(&self, events: &[WatchEvent]) {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         all.retain(|watcher| !watcher.events.is_closed());
         for watcher in all.iter() {
             for event in events {

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
 
@@ -25,7 +25,7 @@ struct Port {
 impl PrivateNetwork {
     fn port(&self, address: &str) -> Option<mpsc::Sender<Stream>> {
         let number: usize = address.rsplit_once(':')?.1.parse().ok()?;
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(number.checked_sub(1)?).cloned()
+        self.0.lock().get(number.checked_sub(1)?).cloned()
     }
 }
 
@@ -42,7 +42,7 @@ impl Network for PrivateNetwork {
 
     fn bind(&self, mut address: SocketAddr) -> BoxFuture<'_, Result<Box<dyn Listener>, BindError>> {
         Box::pin(async move {
-            let mut ports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut ports = self.0.lock();
             let number = u16::try_from(ports.len() + 1);
             address.set_port(
                 number.map_err(|_| BindError { address, source: io::ErrorKind::AddrInUse.into() })?,

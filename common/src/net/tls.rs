@@ -167,7 +167,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let config = written(dir.path(), None);
         let server = TlsServer::load(config.clone()).expect("usable");
-        let used = |server: &TlsServer| server.0.made.lock().expect("the lock").0[0].bytes.clone();
+        let used = |server: &TlsServer| server.0.made.lock().0[0].bytes.clone();
         let first = used(&server);
         let key = std::fs::read_to_string(&config.key).expect("read");
         let second = written(dir.path(), Some(&key));

@@ -6,10 +6,10 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::{Builder, Runtime};
 
@@ -49,7 +49,7 @@ impl Settings {
 /// Called by a worker that has no task left, before it waits for sockets.
 #[expect(clippy::disallowed_methods, reason = "a packet would end any wait of the runtime's own")]
 fn rest(machine: &Mutex<Coalescing>, clock: &SystemClock) {
-    let mut machine = machine.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut machine = machine.lock();
     // Read under the lock: the machine must not see time or counts go back.
     let received = Received { reads: READS.load(Ordering::Relaxed), bytes: BYTES.load(Ordering::Relaxed) };
     let pause = machine.on_idle(clock.now(), received);

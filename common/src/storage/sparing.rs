@@ -12,10 +12,11 @@ mod tests;
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use self::long::{LongFile, LongFiles};
@@ -96,7 +97,7 @@ impl Shared {
     /// Closes something that is not needed now; false when there is nothing.
     fn let_go(&self, need: Need) -> bool {
         let take_reserve = || {
-            let mut reserve = self.reserve.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut reserve = self.reserve.lock();
             need == Need::Durability && reserve.pop().is_some()
         };
         self.long.close_one() || take_reserve()
@@ -104,7 +105,7 @@ impl Shared {
 
     /// Takes back what was let go, as far as possible.
     fn refill(&self) {
-        let mut reserve = self.reserve.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reserve = self.reserve.lock();
         while reserve.len() < RESERVE {
             // It stands for a descriptor and nothing else.
             let Ok(any) = fs::File::open("/dev/null") else { return };

@@ -3,8 +3,9 @@
 //! Logging must never wait and never fail.
 
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::repeats::Repeats;
 
@@ -58,10 +59,10 @@ impl Queue {
         self.push(format!("{line}\n").as_bytes(), ALWAYS_BYTES_MAX);
     }
 
-    /// Waits until all is written, at most for `patience`.
-    pub(super) fn flush(&self, patience: Duration) {
+    /// Waits until all is written, at most for `timeout`.
+    pub(super) fn flush(&self, timeout: Duration) {
         let busy = |state: &mut State| state.writing || !state.waiting.is_empty();
-        drop(self.idle.wait_timeout_while(self.state(), patience, busy));
+        self.idle.wait_while_for(&mut self.state(), busy, timeout);
     }
 
     /// Writes whatever comes. Never ends.
@@ -97,14 +98,14 @@ impl Queue {
             self.idle.notify_all();
             let nothing = |state: &mut State| state.waiting.is_empty();
             match due {
-                Some(due) => drop(self.work.wait_timeout_while(state, due, nothing)),
-                None => drop(self.work.wait_while(state, nothing)),
+                Some(due) => _ = self.work.wait_while_for(&mut state, nothing, due),
+                None => self.work.wait_while(&mut state, nothing),
             }
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

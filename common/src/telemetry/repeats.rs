@@ -5,9 +5,10 @@
 
 use std::collections::HashMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -92,7 +93,7 @@ impl Repeats {
     }
 
     fn places(&self) -> MutexGuard<'_, HashMap<Identifier, Place>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.places.lock()
     }
 }
 
@@ -140,13 +141,13 @@ mod tests {
         fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
             let mut text = String::new();
             event.record(&mut Message(&mut text));
-            self.0.lock().expect("texts").push(text);
+            self.0.lock().push(text);
         }
     }
 
     impl Seen {
         fn count(&self, text: &str) -> usize {
-            self.0.lock().expect("texts").iter().filter(|seen| seen.contains(text)).count()
+            self.0.lock().iter().filter(|seen| seen.contains(text)).count()
         }
     }
 

@@ -4,8 +4,8 @@
 //! Must never know: what a message contains.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,6 +16,7 @@ use magnetar_proto::pulsar::api::{
     AuthData, CommandAuthResponse, CommandConnect, CommandConnected, CommandMessage, CommandPong,
 };
 use magnetar_proto::pulsar::frame::{self, Decoder, FRAME_PADDING, Frame, MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -195,11 +196,11 @@ impl Connection {
 
 impl Shared {
     fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 
     fn queue(&self, append: impl FnOnce(&mut BytesMut)) {
-        append(&mut self.outbox.lock().unwrap_or_else(PoisonError::into_inner));
+        append(&mut self.outbox.lock());
         self.wake_writer.notify_one();
     }
 
@@ -360,7 +361,7 @@ async fn write_all(shared: Arc<Shared>, mut writer: WriteHalf) {
     loop {
         shared.wake_writer.notified().await;
         {
-            let mut outbox = shared.outbox.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut outbox = shared.outbox.lock();
             std::mem::swap(&mut *outbox, &mut taken);
         }
         if let Err(error) = write(&mut writer, &taken).await {

@@ -3,10 +3,11 @@
 //! Called by: both sides of perf.
 //! Must never know: where latencies come from, or the clock.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 /// Latencies above this are counted as this: one hour.
@@ -94,7 +95,7 @@ impl Shared {
 
     /// Lets `work` record.
     pub(super) fn with(&self, work: impl FnOnce(&mut Recorder)) {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        work(&mut self.0.lock());
     }
 
     /// Moves what was recorded since the last call into `target`.

@@ -24,9 +24,10 @@ use super::{MetadataStore, Result};
 use crate::clock::{SharedClock, SystemClock};
 use file::OpenDatabase;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use writer::{Request, Writer};
@@ -66,11 +67,11 @@ type Queue = mpsc::Receiver<Request>;
 
 impl Shared {
     fn read<T>(&self, look: impl FnOnce(&Tree) -> T) -> T {
-        look(&self.durable.read().unwrap_or_else(PoisonError::into_inner))
+        look(&self.durable.read())
     }
 
     fn leases<T>(&self, look: impl FnOnce(&mut Leases) -> T) -> T {
-        look(&mut self.leases.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.leases.lock())
     }
 
     /// What callers are told once the writer has gone.
@@ -219,7 +220,7 @@ mod tests {
         super::super::conformance::run_all(async || {
             let dir = tempfile::tempdir().expect("a directory");
             let store = EmbeddedStore::open(dir.path()).expect("a store");
-            dirs.lock().expect("directories").push(dir);
+            dirs.lock().push(dir);
             Arc::new(store)
         })
         .await;

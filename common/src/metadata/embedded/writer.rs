@@ -7,7 +7,7 @@ use super::super::{LeaseId, MetadataError, Result, check_leases};
 use super::upkeep::{File, PAUSE};
 use super::{MetadataLost, Queue, Shared};
 use crate::clock::SharedClock;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 
 /// Transactions in one commit: bounds what a crash can leave unknown at once.
@@ -192,7 +192,7 @@ impl Writer {
         if changes.is_empty() {
             return;
         }
-        let mut durable = self.shared.durable.write().unwrap_or_else(PoisonError::into_inner);
+        let mut durable = self.shared.durable.write();
         let events = durable.apply(changes);
         self.shared.watchers.notify(&events);
     }

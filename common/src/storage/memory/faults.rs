@@ -1,8 +1,9 @@
 //! Faults of a disk in memory: a failing sync or write, a full disk, a limit of open files.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
 /// The size that [`MemoryStorage`](super::MemoryStorage) claims to have.
@@ -42,7 +43,7 @@ impl Drop for Descriptor {
 
 impl Disk {
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn syncs(&self) -> u64 {

@@ -5,7 +5,9 @@ use crate::random::{Random, SeededRandom};
 use crate::storage::{ALIGNMENT, File};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The unit in which a disk keeps or loses what was not synced.
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -89,7 +91,7 @@ impl MemoryFile {
     }
 
     fn lock(&self) -> MutexGuard<'_, FileState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn bytes(&self) -> Vec<u8> {

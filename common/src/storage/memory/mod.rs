@@ -12,8 +12,10 @@ use crate::random::SeededRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A file system in memory. Clones share it; [`crash`](Self::crash) gives what a power cut would leave.
 ///
@@ -63,7 +65,7 @@ impl MemoryStorage {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn file(&self, path: &Path) -> io::Result<Arc<MemoryFile>> {

@@ -7,7 +7,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Need, SparingStorage};
 use crate::storage::File;
@@ -49,7 +51,7 @@ impl LongFiles {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Closes the descriptor of a file that was not read for long; false when there is none.
@@ -79,7 +81,7 @@ impl State {
             let Some(next) = self.open.pop_front() else { return false };
             let Some(file) = next.upgrade() else { continue };
             let used = file.used.swap(false, Ordering::Relaxed);
-            let Ok(mut descriptor) = file.descriptor.try_lock() else {
+            let Some(mut descriptor) = file.descriptor.try_lock() else {
                 self.open.push_back(next);
                 continue;
             };
@@ -115,7 +117,7 @@ impl LongFile {
     }
 
     fn lock(&self) -> MutexGuard<'_, Descriptor> {
-        self.descriptor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.descriptor.lock()
     }
 
     fn open_again(&self, need: Need) -> io::Result<Arc<dyn File>> {
