@@ -1,18 +1,13 @@
 //! Shutting down: a signal to stop, and a gate that waits until all work has ended.
 
-use std::sync::Arc;
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// A signal that is given once and seen by every listener, also by those that listen later. Clones share it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Signal {
-    given: Arc<watch::Sender<bool>>,
-}
-
-impl Default for Signal {
-    fn default() -> Self {
-        Self { given: Arc::new(watch::Sender::new(false)) }
-    }
+    token: CancellationToken,
 }
 
 impl Signal {
@@ -23,18 +18,17 @@ impl Signal {
 
     /// Gives the signal. Idempotent.
     pub fn give(&self) {
-        self.given.send_replace(true);
+        self.token.cancel();
     }
 
     /// Whether it has been given.
     pub fn is_given(&self) -> bool {
-        *self.given.borrow()
+        self.token.is_cancelled()
     }
 
     /// Resolves once it has been given. Cancel-safe.
     pub async fn given(&self) {
-        // The sender lives in `self`, so waiting cannot fail.
-        let _ = self.given.subscribe().wait_for(|given| *given).await;
+        self.token.cancelled().await;
     }
 }
 
@@ -47,18 +41,21 @@ pub fn end_this_process() -> std::io::Result<()> {
 /// Counts work under way. Clones share the count.
 #[derive(Clone, Debug)]
 pub struct Gate {
-    inside: Arc<watch::Sender<usize>>,
+    tracker: TaskTracker,
 }
 
 /// One piece of work, until dropped.
 #[derive(Debug)]
 pub struct GateGuard {
-    inside: Arc<watch::Sender<usize>>,
+    _token: TaskTrackerToken,
 }
 
 impl Default for Gate {
     fn default() -> Self {
-        Self { inside: Arc::new(watch::Sender::new(0)) }
+        // A closed tracker still counts new work, and wakes its waiters each time it becomes empty.
+        let tracker = TaskTracker::new();
+        tracker.close();
+        Self { tracker }
     }
 }
 
@@ -70,24 +67,23 @@ impl Gate {
 
     /// Counts work until the guard is dropped.
     pub fn enter(&self) -> GateGuard {
-        self.inside.send_modify(|inside| *inside += 1);
-        GateGuard { inside: self.inside.clone() }
+        GateGuard { _token: self.tracker.token() }
     }
 
     /// Guards alive.
     pub fn inside(&self) -> usize {
-        *self.inside.borrow()
+        self.tracker.len()
     }
 
     /// Resolves once all guards are dropped. Cancel-safe.
     pub async fn empty(&self) {
-        let _ = self.inside.subscribe().wait_for(|inside| *inside == 0).await;
-    }
-}
-
-impl Drop for GateGuard {
-    fn drop(&mut self) {
-        self.inside.send_modify(|inside| *inside -= 1);
+        // New work may have entered between the wake-up and this task's turn.
+        loop {
+            self.tracker.wait().await;
+            if self.tracker.is_empty() {
+                return;
+            }
+        }
     }
 }
 
@@ -105,6 +101,21 @@ mod tests {
         let mut empty = Box::pin(gate.empty());
         assert!(futures::FutureExt::now_or_never(&mut empty).is_none());
         drop(guard);
+        empty.await;
+    }
+
+    #[tokio::test]
+    async fn a_gate_waits_for_work_that_entered_after_it_was_briefly_empty() {
+        let gate = Gate::new();
+        gate.empty().await;
+        let first = gate.enter();
+        let mut empty = Box::pin(gate.empty());
+        assert!(futures::FutureExt::now_or_never(&mut empty).is_none());
+        drop(first);
+        let second = gate.clone().enter();
+        assert!(futures::FutureExt::now_or_never(&mut empty).is_none());
+        assert_eq!(gate.inside(), 1);
+        drop(second);
         empty.await;
     }
 }
