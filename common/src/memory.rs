@@ -51,16 +51,18 @@ fn limit_seen_from(root: &Path) -> Option<u64> {
 fn limits_of(root: &Path, group: &str) -> Vec<u64> {
     let mut fields = group.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { return Vec::new() };
-    let (top, file) = match controllers {
-        "" => (root.join("sys/fs/cgroup"), "memory.max"),
+    // The kernel throttles a group above `memory.high` until it barely runs, so that value is a limit too.
+    let (top, files): (_, &[&str]) = match controllers {
+        "" => (root.join("sys/fs/cgroup"), &["memory.max", "memory.high"]),
         _ if controllers.split(',').any(|name| name == "memory") => {
-            (root.join("sys/fs/cgroup/memory"), "memory.limit_in_bytes")
+            (root.join("sys/fs/cgroup/memory"), &["memory.limit_in_bytes"])
         }
         _ => return Vec::new(),
     };
     let within: PathBuf = path.trim_start_matches('/').into();
-    let limit = |group: &Path| fs::read_to_string(top.join(group).join(file)).ok()?.trim().parse().ok();
-    within.ancestors().filter_map(limit).collect()
+    let groups = within.ancestors().map(|group| top.join(group));
+    let paths = groups.flat_map(|group| files.iter().map(move |file| group.join(file)));
+    paths.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -84,6 +86,11 @@ mod tests {
         assert_eq!(limit_seen_from(root.path()), Some(4 << 30));
         write("sys/fs/cgroup/pod/memory.max", "1073741824\n");
         assert_eq!(limit_seen_from(root.path()), Some(1 << 30));
+        write("sys/fs/cgroup/pod/container/memory.high", "805306368\n");
+        write("sys/fs/cgroup/pod/memory.high", "max\n");
+        assert_eq!(limit_seen_from(root.path()), Some(768 << 20));
+        write("sys/fs/cgroup/pod/memory.high", "671088640\n");
+        assert_eq!(limit_seen_from(root.path()), Some(640 << 20));
 
         // The older hierarchy, from within a container: the path is the host's, and the limit stands at the top.
         write("proc/self/cgroup", "4:memory:/docker/4711\n2:cpu,cpuacct:/\n");
