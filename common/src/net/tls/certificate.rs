@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
+use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::Decode;
+use x509_cert::der::oid::db::rfc4519::{COMMON_NAME, COUNTRY_NAME, DOMAIN_COMPONENT};
+use x509_cert::ext::pkix::name::DirectoryString;
+use x509_cert::name::Name;
 
 use super::TlsError;
 use crate::reloaded::File;
@@ -10,7 +14,7 @@ use crate::reloaded::File;
 /// What counts of a certificate once its signature is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The common name (CN) of its subject.
+    /// The most specific common name (CN) of its subject.
     pub name: String,
     /// Milliseconds since 1970.
     pub expires_ms: u64,
@@ -26,8 +30,37 @@ impl Certificate {
         let certificate = x509_cert::Certificate::from_der(der).ok()?;
         let signed = certificate.tbs_certificate();
         Some(Self {
-            name: signed.subject().common_name().ok()??.value().into_owned(),
+            name: most_specific_common_name(signed.subject())?,
             expires_ms: signed.validity().not_after.to_unix_duration().as_secs().saturating_mul(1000),
         })
+    }
+}
+
+/// A subject is encoded from the root of the directory down (`DC=org`, `CN=Users`, `CN=ann`), so the last CN names the holder.
+/// Tools print it in the opposite order, and some issuers encode it as printed: the root is then at the end.
+fn most_specific_common_name(subject: &Name) -> Option<String> {
+    let is_root = |part: &AttributeTypeAndValue| [DOMAIN_COMPONENT, COUNTRY_NAME].contains(&part.oid);
+    let is_reversed = is_root(subject.iter().last()?) && subject.iter().next()?.oid == COMMON_NAME;
+    let mut names = subject.iter().filter(|part| part.oid == COMMON_NAME);
+    let name = if is_reversed { names.next() } else { names.last() }?;
+    DirectoryString::try_from(&name.value).ok().map(String::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_specific_common_name_is_the_role() {
+        // These are in the printed order of RFC 4514, which is the reverse of the encoded order.
+        for (subject, role) in [
+            ("CN=ann,CN=Users,DC=corp,DC=org", Some("ann")),
+            ("CN=ann,CN=Users", Some("ann")),
+            ("DC=org,DC=corp,CN=Users,CN=ann", Some("ann")),
+            ("OU=shop,CN=ann,C=DE", Some("ann")),
+            ("O=corp,C=DE", None),
+        ] {
+            assert_eq!(most_specific_common_name(&subject.parse().unwrap()).as_deref(), role, "{subject}");
+        }
     }
 }
