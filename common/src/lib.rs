@@ -11,6 +11,7 @@ pub mod clock;
 pub mod cluster;
 mod environment;
 pub mod identity;
+mod key_files;
 pub mod layout;
 pub mod memory;
 pub mod metadata;

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use magnetar_common::Environment;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, MetadataError, SharedMetadata};
+use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
+use magnetar_common::{Environment, text};
 
 /// Where the store is and how to be let in.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +43,8 @@ impl Settings {
         let user = match (&self.user, &self.password_file) {
             (None, None) => None,
             (Some(name), Some(file)) => {
-                let password = String::from_utf8(read(file)?).context("the metadata password is no text")?;
+                let bytes = read(file)?;
+                let password = text::decode(&bytes).context("the metadata password is no text")?;
                 Some(EtcdUser {
                     name: name.clone(),
                     password: password.trim_end_matches(['\r', '\n']).to_owned(),
@@ -52,11 +54,13 @@ impl Settings {
         };
         let identity = match (&self.certificate, &self.key) {
             (None, None) => None,
-            (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
+            (Some(certificate), Some(key)) => {
+                Some(TlsIdentity { certificate: certificate.clone(), key: key.clone() })
+            }
             _ => anyhow::bail!("--metadata-cert and --metadata-key belong together"),
         };
         let tls = match &self.authority {
-            Some(file) => Some(EtcdTls { authority: read(file)?, identity }),
+            Some(ca) => Some(EtcdTls::read(&TlsClientConfig { ca: ca.clone(), identity })?),
             None if identity.is_some() => anyhow::bail!("--metadata-cert needs --metadata-ca"),
             None => None,
         };
@@ -106,7 +110,7 @@ mod tests {
     fn secrets_come_from_files_and_half_of_them_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("secret");
-        std::fs::write(&file, "hunter2\n").unwrap();
+        std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
         let settings =
             Settings { url: Some("etcd://h".into()), user: Some("root".into()), ..Settings::default() };
         assert!(refused(settings.clone()).contains("--metadata-password-file"));

@@ -20,6 +20,7 @@ use tokio_rustls::rustls::pki_types::pem;
 use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ServerConfig};
 
+use self::files::OwnCertificate;
 use super::{Link, Stream};
 use crate::reloaded::{File, FromFiles};
 
@@ -37,8 +38,8 @@ pub struct TlsConfig {
 /// The files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// Missing, or not ours to read.
-    #[error("cannot read the TLS file {}: {source}", path.display())]
+    /// The file cannot be read, or holds a key that cannot work ([`io::ErrorKind::InvalidData`]).
+    #[error("cannot {} the TLS file {}: {source}", failed_action(source), path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -56,11 +57,17 @@ pub enum TlsError {
         source: pem::Error,
     },
     /// Certificate and key do not go together, or are of a kind that is not supported.
-    #[error("the TLS certificate cannot be used: {0}; check that it belongs to the key")]
+    #[error(
+        "the TLS certificate cannot be used: {0}; check that it belongs to the key and comes first in its file"
+    )]
     Certificate(#[from] rustls::Error),
     /// The authorities make no sense.
     #[error("the TLS authorities of clients cannot be used: {0}")]
     ClientCa(#[from] VerifierBuilderError),
+}
+
+fn failed_action(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::InvalidData { "use" } else { "read" }
 }
 
 /// What differs between the ports of a server.
@@ -126,7 +133,8 @@ fn settings(files: &[File], offer: Offer) -> Result<Arc<ServerConfig>, TlsError>
             versions.with_client_cert_verifier(verifier.build()?)
         }
     };
-    let mut server = server.with_single_cert(files[0].certificates()?, files[1].private_key()?)?;
+    let own = OwnCertificate::parse(&files[0], &files[1])?;
+    let mut server = server.with_single_cert(own.chain, own.key)?;
     server.alpn_protocols.extend(offer.protocol.map(Vec::from));
     Ok(Arc::new(server))
 }

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::net::tls::{TlsClientConfig, TlsError, TlsIdentity};
+
 /// Scheme of a plain `host:port` list.
 const OURS: &str = "etcd://";
 /// Scheme before full `http(s)://` endpoints, as Pulsar writes it.
@@ -52,6 +54,14 @@ pub struct EtcdTls {
     pub authority: Vec<u8>,
     /// Our certificate and its key, where etcd asks clients for one.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl EtcdTls {
+    /// Reads the files with the same checks as every other TLS link. Blocks for as long as the file system does.
+    pub fn read(files: &TlsClientConfig) -> Result<Self, TlsError> {
+        let identity = files.identity.as_ref().map(TlsIdentity::chain_and_key_pem).transpose()?;
+        Ok(Self { authority: files.authorities_pem()?, identity })
+    }
 }
 
 impl std::fmt::Debug for EtcdTls {

@@ -85,7 +85,8 @@ impl Login {
     /// The file may have been written since the start.
     fn password(&self, user: &EtcdUser) -> String {
         let file = self.password_file.as_ref();
-        let written = file.and_then(|file| std::fs::read_to_string(file).ok());
+        let written = file.and_then(|file| std::fs::read(file).ok());
+        let written = written.as_deref().and_then(crate::text::decode);
         written.map_or_else(|| user.password.clone(), |text| text.trim_end_matches(['\r', '\n']).to_owned())
     }
 }

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
 use super::TlsError;
+use super::files::OwnCertificate;
+use crate::key_files::encode_pem;
 use crate::net::Stream;
 use crate::reloaded::{File, FromFiles};
 
@@ -25,23 +27,49 @@ pub struct TlsClientConfig {
 impl TlsClientConfig {
     /// The same for the blocking HTTP client. Reads the files once.
     pub fn for_https(&self) -> Result<ureq::tls::TlsConfig, TlsError> {
-        let certificates = |path| -> Result<Vec<_>, TlsError> {
-            let all = File::read(path)?.certificates()?;
-            Ok(all.iter().map(|der| ureq::tls::Certificate::from_der(der).to_owned()).collect())
+        let convert = |all: &[CertificateDer<'_>]| -> Vec<_> {
+            all.iter().map(|der| ureq::tls::Certificate::from_der(der).to_owned()).collect()
         };
-        // The HTTP client panics on a key that does not belong to its certificate.
-        TlsClient::load(self.clone())?;
         let mut settings = ureq::tls::TlsConfig::builder()
             .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
-            .root_certs(certificates(&self.ca)?.into());
-        if let Some(TlsIdentity { certificate, key: path }) = &self.identity {
-            let key = ureq::tls::PrivateKey::from_pem(&File::read(path)?.bytes)
-                .map_err(|error| TlsError::Read { path: path.clone(), source: error.into_io() })?;
-            let identity = ureq::tls::ClientCert::new_with_certs(&certificates(certificate)?, key);
-            settings = settings.client_cert(Some(identity));
+            .root_certs(convert(&self.checked_authorities()?).into());
+        if let Some(identity) = &self.identity {
+            // This also checks that the key belongs to the certificate. The HTTP client panics if it does not.
+            let own = identity.read()?;
+            let key = ureq::tls::PrivateKey::from_pem(own.key_pem().as_bytes())
+                .map_err(|error| TlsError::Read { path: identity.key.clone(), source: error.into_io() })?;
+            settings =
+                settings.client_cert(Some(ureq::tls::ClientCert::new_with_certs(&convert(&own.chain), key)));
         }
         Ok(settings.build())
     }
+
+    /// Reads and checks the authorities, and returns them as strict PEM for a library that parses them itself.
+    pub(crate) fn authorities_pem(&self) -> Result<Vec<u8>, TlsError> {
+        Ok(certificates_pem(&self.checked_authorities()?))
+    }
+
+    fn checked_authorities(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let file = File::read(&self.ca)?;
+        file.authorities()?;
+        file.certificates()
+    }
+}
+
+impl TlsIdentity {
+    /// Reads and checks the certificate chain and the key, and returns both as strict PEM.
+    pub(crate) fn chain_and_key_pem(&self) -> Result<(Vec<u8>, Vec<u8>), TlsError> {
+        let own = self.read()?;
+        Ok((certificates_pem(&own.chain), own.key_pem().into()))
+    }
+
+    fn read(&self) -> Result<OwnCertificate, TlsError> {
+        OwnCertificate::parse(&File::read(&self.certificate)?, &File::read(&self.key)?)
+    }
+}
+
+fn certificates_pem(all: &[CertificateDer<'_>]) -> Vec<u8> {
+    all.iter().flat_map(|der| encode_pem("CERTIFICATE", der).into_bytes()).collect()
 }
 
 /// The PEM file of the authorities that this machine trusts; `SSL_CERT_FILE` names another one.
@@ -88,7 +116,8 @@ fn settings(files: &[File]) -> Result<Arc<ClientConfig>, TlsError> {
         .with_root_certificates(files[0].authorities()?);
     let client = match files {
         [_, certificate, key] => {
-            builder.with_client_auth_cert(certificate.certificates()?, key.private_key()?)?
+            let own = OwnCertificate::parse(certificate, key)?;
+            builder.with_client_auth_cert(own.chain, own.key)?
         }
         _ => builder.with_no_client_auth(),
     };

@@ -1,10 +1,16 @@
 //! Certificates and keys in PEM files.
 
-use tokio_rustls::rustls::RootCertStore;
+use std::io;
+
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::{self, RootCertStore};
+use x509_cert::der::Decode;
 
 use super::TlsError;
+use crate::key_files::{ENCRYPTED, encode_pem, has_encrypted_key, normalize_pem, unsupported_key_of};
 use crate::reloaded::{File, Unreadable};
 
 impl From<Unreadable> for TlsError {
@@ -13,30 +19,153 @@ impl From<Unreadable> for TlsError {
     }
 }
 
+/// A certificate chain and the private key of its first certificate.
+pub(super) struct OwnCertificate {
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: PrivateKeyDer<'static>,
+}
+
+impl OwnCertificate {
+    /// Picks the certificate's key if the key file holds several.
+    pub(super) fn parse(certificate: &File, key_file: &File) -> Result<Self, TlsError> {
+        let chain = certificate.certificates()?;
+        if let Some(reason) = unsupported_key_of(&chain[0]) {
+            return Err(certificate.unusable(reason));
+        }
+        let parsed = x509_cert::Certificate::from_der(&chain[0]);
+        if parsed.is_ok_and(|parsed| parsed.tbs_certificate().version() != x509_cert::Version::V3) {
+            return Err(certificate.unusable(
+                "the certificate is not of X.509 version 3; issue it with an extension such as subjectAltName",
+            ));
+        }
+        let provider = ring::default_provider();
+        let mut error = key_file.lacks("private key", pem::Error::NoItemsFound);
+        let pem = normalize_pem(&key_file.bytes);
+        for key in PrivateKeyDer::pem_slice_iter(pem.as_bytes()) {
+            error = match key {
+                Err(source) => key_file.lacks("private key", source),
+                Ok(key) => match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider) {
+                    Ok(_) => return Ok(Self { chain, key }),
+                    Err(rustls::Error::General(_)) => key_file.unusable(
+                        "the private key is damaged or not supported; use RSA of 2048 to 4096 bits, ECDSA on P-256 \
+                         or P-384, or Ed25519",
+                    ),
+                    Err(mismatch) => mismatch.into(),
+                },
+            };
+        }
+        Err(if has_encrypted_key(&pem) { key_file.unusable(ENCRYPTED) } else { error })
+    }
+
+    pub(super) fn key_pem(&self) -> String {
+        let label = match self.key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        encode_pem(label, self.key.secret_der())
+    }
+}
+
 impl File {
-    fn wrong(&self, what: &'static str) -> impl Fn(pem::Error) -> TlsError {
-        let path = self.path.clone();
-        move |source| TlsError::Pem { path: path.clone(), what, source }
+    fn lacks(&self, what: &'static str, source: pem::Error) -> TlsError {
+        TlsError::Pem { path: self.path.clone(), what, source }
     }
 
-    /// At least one.
+    fn unusable(&self, reason: impl ToString) -> TlsError {
+        let source = io::Error::new(io::ErrorKind::InvalidData, reason.to_string());
+        TlsError::Read { path: self.path.clone(), source }
+    }
+
+    /// Returns at least one certificate.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let wrong = self.wrong("certificate");
-        let all =
-            CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>().map_err(&wrong)?;
-        if all.is_empty() { Err(wrong(pem::Error::NoItemsFound)) } else { Ok(all) }
+        let pem = normalize_pem(&self.bytes);
+        match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+            Ok(all) if all.is_empty() => Err(self.lacks("certificate", pem::Error::NoItemsFound)),
+            Ok(all) => Ok(all),
+            // The headers of a traditional encrypted key in the same file are not Base64.
+            Err(_) if has_encrypted_key(&pem) => Err(self.unusable(ENCRYPTED)),
+            Err(source) => Err(self.lacks("certificate", source)),
+        }
     }
 
-    pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        PrivateKeyDer::from_pem_slice(&self.bytes).map_err(self.wrong("private key"))
-    }
-
-    /// Its certificates as authorities.
+    /// Returns the certificates as authorities. One usable authority is enough, because system bundles hold keys of every kind.
     pub(super) fn authorities(&self) -> Result<RootCertStore, TlsError> {
+        let all = self.certificates()?;
+        let reasons: Option<Vec<_>> = all.iter().map(|authority| unsupported_key_of(authority)).collect();
+        if let Some(reasons) = reasons {
+            return Err(self.unusable(reasons[0]));
+        }
         let mut roots = RootCertStore::empty();
-        for authority in self.certificates()? {
-            roots.add(authority)?;
+        for authority in all {
+            roots.add(authority).map_err(|error| self.unusable(error))?;
         }
         Ok(roots)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key_files::variants;
+
+    const RSA_1024: &str = include_str!("vectors/rsa-1024.pem");
+    const P_521: &str = include_str!("vectors/p-521.pem");
+
+    fn file(bytes: impl Into<Vec<u8>>) -> File {
+        File { path: "file.pem".into(), bytes: bytes.into() }
+    }
+
+    fn certificate_and_key() -> (String, String) {
+        let made = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
+        (made.cert.pem(), made.signing_key.serialize_pem())
+    }
+
+    #[test]
+    fn files_are_read_however_they_were_saved() {
+        let (certificate, key) = certificate_and_key();
+        for (certificate, key) in variants(&certificate).into_iter().zip(variants(&key)) {
+            OwnCertificate::parse(&file(certificate), &file(key)).unwrap();
+        }
+    }
+
+    #[test]
+    fn no_block_of_concatenated_files_is_skipped() {
+        let (first, other_key) = certificate_and_key();
+        let (second, key) = certificate_and_key();
+        for joined in [format!("{first}\u{feff}{second}"), format!("{}{second}", first.trim_end())] {
+            assert_eq!(file(joined).authorities().unwrap().len(), 2);
+        }
+        let own = OwnCertificate::parse(&file(second), &file(other_key + &key)).unwrap();
+        assert_eq!(own.key_pem(), key);
+    }
+
+    #[test]
+    fn a_certificate_or_key_that_cannot_work_is_refused_with_the_reason() {
+        let (certificate, key) = certificate_and_key();
+        let traditional = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n\
+                           AAAA\n-----END RSA PRIVATE KEY-----\n";
+        for (certificate, key, reason) in [
+            (&*certificate, &*encode_pem("ENCRYPTED PRIVATE KEY", b"secret"), "is encrypted"),
+            (&*certificate, traditional, "is encrypted"),
+            (&*format!("{certificate}{traditional}"), traditional, "is encrypted"),
+            (&*certificate, &*encode_pem("PRIVATE KEY", b"secret"), "damaged or not supported"),
+            (RSA_1024, &*key, "RSA key of 1024 bits"),
+            (P_521, &*key, "P-521"),
+        ] {
+            let error = OwnCertificate::parse(&file(certificate), &file(key)).err().unwrap().to_string();
+            assert!(
+                error.starts_with("cannot use the TLS file file.pem") && error.contains(reason),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn authorities_are_refused_if_none_can_verify_a_certificate() {
+        for (authority, reason) in [(RSA_1024, "RSA key of 1024 bits"), (P_521, "P-521")] {
+            assert!(file(authority).authorities().unwrap_err().to_string().contains(reason));
+            assert!(file(authority.to_owned() + &certificate_and_key().0).authorities().is_ok());
+        }
     }
 }
