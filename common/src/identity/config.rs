@@ -24,7 +24,7 @@ pub struct AuthConfig {
 pub struct TokenConfig {
     /// Files whose bytes are a secret key.
     pub secrets: Vec<PathBuf>,
-    /// Files with a public key, RSA or EC, as PEM or DER.
+    /// Files with public keys, RSA or EC: any number as PEM, or one as DER.
     pub public_keys: Vec<PathBuf>,
     /// File or URL of a JSON Web Key Set.
     pub key_set: Option<String>,

@@ -1,13 +1,15 @@
 //! Credentials as they travel: in Pulsar's CONNECT, and in the header `Authorization` of HTTP and gRPC.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::path::PathBuf;
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use super::ConfigError;
+use super::{ConfigError, tokens};
 use crate::reloaded::File;
+use crate::text;
 
 /// What a peer sends to prove who it is. Prints without its secret.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -92,25 +94,29 @@ pub enum CredentialsFrom {
 impl CredentialsFrom {
     /// Blocks for as long as the file system does.
     pub fn read(&self) -> Result<Credentials, ConfigError> {
-        let line = |path| {
-            let file = File::read(path)?;
-            let line = file.text()?.lines().next().filter(|line| !line.is_empty());
-            line.map(str::to_owned).ok_or_else(|| ConfigError::new(path, "its first line is empty"))
-        };
         Ok(match self {
             Self::Certificate => Credentials::Certificate,
             Self::Nowhere => Credentials::None,
-            Self::TokenFile(path) => Credentials::Token(line(path)?.trim().to_owned()),
-            Self::PasswordFile(user, path) => Credentials::Basic(format!("{user}:{}", line(path)?).into()),
+            Self::TokenFile(path) => {
+                let file = File::read(path)?;
+                let text = file.text()?;
+                let line =
+                    text.trim().lines().next().ok_or_else(|| ConfigError::new(path, "holds no token"))?;
+                Credentials::Token(tokens::bare(line).to_owned())
+            }
+            Self::PasswordFile(user, path) => {
+                let file = File::read(path)?;
+                let text = file.text()?;
+                let line = text.lines().next().filter(|line| !line.is_empty());
+                let password = line.ok_or_else(|| ConfigError::new(path, "its first line is empty"))?;
+                Credentials::Basic(format!("{user}:{password}").into())
+            }
         })
     }
 }
 
 impl File {
-    /// Without the byte order mark that some editors write.
-    pub(super) fn text(&self) -> Result<&str, ConfigError> {
-        let text =
-            str::from_utf8(&self.bytes).map_err(|_| ConfigError::new(&self.path, "is no text in UTF-8"))?;
-        Ok(text.trim_start_matches('\u{feff}'))
+    pub(super) fn text(&self) -> Result<Cow<'_, str>, ConfigError> {
+        text::decode(&self.bytes).ok_or_else(|| ConfigError::new(&self.path, "is not text in UTF-8"))
     }
 }

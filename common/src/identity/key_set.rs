@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
-use jsonwebtoken::{AlgorithmFamily, DecodingKey};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
@@ -14,7 +14,9 @@ use tokio::sync::OwnedMutexGuard;
 use super::ConfigError;
 use super::keys::Key;
 use crate::clock::SharedClock;
+use crate::key_files::{KeyKind, Unsupported};
 use crate::net::tls::{TlsClientConfig, system_authorities};
+use crate::reloaded::File;
 
 /// A key that the provider has withdrawn counts for about so long.
 const FRESH: Duration = Duration::from_secs(300);
@@ -24,16 +26,40 @@ const PAUSE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(3);
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The public keys for signatures. Others are passed over: providers publish keys of many kinds.
-pub(super) fn parse(text: &str) -> Result<Vec<Key>, &'static str> {
-    let set: Value = serde_json::from_str(text).unwrap_or_default();
-    let key = |value: &Value| {
-        let jwk: Jwk = serde_json::from_value(value.clone()).ok()?;
-        let key = DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
-        let signs = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
-        signs.then_some(Key { id: jwk.common.key_id, key })
+/// Returns the keys that can verify tokens, or `None` if this is not a key set. Providers publish keys of many kinds, so the others
+/// are skipped.
+pub(super) fn usable_keys(set: &Value) -> Option<Vec<Key>> {
+    Some(set["keys"].as_array()?.iter().filter_map(|jwk| key(jwk).ok()).collect())
+}
+
+/// Refuses a file in which every key is unusable. An empty set is valid: it withdraws all keys.
+pub(super) fn parse_file(file: &File) -> Result<Vec<Key>, ConfigError> {
+    let set: Value = serde_json::from_str(&file.text()?).unwrap_or_default();
+    let keys = usable_keys(&set).ok_or_else(|| ConfigError::new(&file.path, "is not a JSON Web Key Set"))?;
+    match set["keys"].get(0).map(key) {
+        Some(Err(reason)) if keys.is_empty() => {
+            Err(ConfigError::new(&file.path, format!("holds no key that can verify tokens: {reason}")))
+        }
+        _ => Ok(keys),
+    }
+}
+
+fn key(value: &Value) -> Result<Key, String> {
+    const UNKNOWN: &str = "only RSA and EC public keys for signatures are supported";
+    let jwk: Jwk = serde_json::from_value(value.clone()).map_err(|_| UNKNOWN)?;
+    let key = DecodingKey::from_jwk(&jwk).map_err(|_| UNKNOWN)?;
+    if !matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature)) {
+        return Err(UNKNOWN.into());
+    }
+    let kind = match (key.kind(), key.family(), value["crv"].as_str()) {
+        (DecodingKeyKind::RsaModulusExponent { n, .. }, ..) => KeyKind::of_rsa(n),
+        (_, AlgorithmFamily::Ec, Some("P-256")) => Ok(KeyKind::P256),
+        (_, AlgorithmFamily::Ec, Some("P-384")) => Ok(KeyKind::P384),
+        (_, AlgorithmFamily::Ec, Some("P-521")) => Err(Unsupported::Curve("the curve P-521")),
+        _ => return Err(UNKNOWN.into()),
     };
-    Ok(set["keys"].as_array().ok_or("is no JSON Web Key Set")?.iter().filter_map(key).collect())
+    kind.map_err(|reason| reason.to_string())?;
+    Ok(Key { id: jwk.common.key_id, key })
 }
 
 /// The set at a URL. While it cannot be fetched, the last one counts.
@@ -119,6 +145,7 @@ impl Published {
 
     fn fetch(&self) -> Result<Vec<Key>, Box<dyn std::error::Error>> {
         let body = self.agent.get(&self.url).call()?.into_body();
-        Ok(parse(&body.into_with_config().limit(BYTES_MAX).read_to_string()?)?)
+        let set = serde_json::from_str(&body.into_with_config().limit(BYTES_MAX).read_to_string()?)?;
+        Ok(usable_keys(&set).ok_or("is not a JSON Web Key Set")?)
     }
 }

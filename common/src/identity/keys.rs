@@ -10,15 +10,18 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
 use tokio_rustls::rustls::sign::public_key_to_spki;
 use x509_cert::der::Decode;
-use x509_cert::der::oid::db::rfc5912::{ID_EC_PUBLIC_KEY, RSA_ENCRYPTION};
 use x509_cert::spki::SubjectPublicKeyInfoRef;
 
 use super::ConfigError;
 use super::signatures::{self, Scheme};
+use crate::key_files::{ENCRYPTED, KeyKind, has_encrypted_key, normalize_pem, rsa_modulus};
 use crate::reloaded::File;
 
 /// RFC 7518, 3.2: a shorter secret can be guessed from one token.
 const SECRET_BYTES_MIN: usize = 32;
+/// SEC 1, 2.3.3: the first byte of a point that is stored with both coordinates.
+const UNCOMPRESSED_POINT: u8 = 4;
+const NO_PUBLIC_KEY: &str = "holds no public key, RSA or EC, as PEM or DER";
 
 /// Verifies tokens.
 pub(super) struct Key {
@@ -71,7 +74,11 @@ pub fn generate(algorithm: Algorithm) -> Result<Generated, &'static str> {
 pub fn sign(path: &Path, algorithm: Algorithm, claims: &serde_json::Value) -> Result<String, ConfigError> {
     signatures::install();
     let file = File::read(path)?;
-    let pem = PrivateKeyDer::from_pem_slice(&file.bytes);
+    let text = normalize_pem(&file.bytes);
+    let pem = PrivateKeyDer::from_pem_slice(text.as_bytes());
+    if pem.is_err() && has_encrypted_key(&text) {
+        return Err(ConfigError::new(path, ENCRYPTED));
+    }
     let der = pem.as_ref().map_or(&file.bytes[..], PrivateKeyDer::secret_der);
     let key = match algorithm.family() {
         AlgorithmFamily::Hmac => EncodingKey::from_secret(secret_bytes(&file)?),
@@ -79,10 +86,13 @@ pub fn sign(path: &Path, algorithm: Algorithm, claims: &serde_json::Value) -> Re
         _ => Ok(EncodingKey::from_ec_der(der)),
     };
     key.and_then(|key| jsonwebtoken::encode(&Header::new(algorithm), claims, &key)).map_err(|_| {
-        ConfigError::new(
-            path,
-            format!("holds no private key (PKCS #8) for {algorithm:?}; name its algorithm"),
-        )
+        let needed = match algorithm {
+            Algorithm::ES256 => "a P-256 key as PKCS #8; `openssl pkey` converts an EC PRIVATE KEY",
+            Algorithm::ES384 => "a P-384 key as PKCS #8; `openssl pkey` converts an EC PRIVATE KEY",
+            _ => "an RSA key of 2048 to 4096 bits",
+        };
+        let reason = format!("holds no private key for {algorithm:?}, which needs {needed}; see --algorithm");
+        ConfigError::new(path, reason)
     })
 }
 
@@ -93,8 +103,8 @@ pub(super) fn secret(file: &File) -> Result<Key, ConfigError> {
 
 /// A public key that is taken for a secret would let everyone sign.
 fn secret_bytes(file: &File) -> Result<&[u8], ConfigError> {
-    let is_published = |text: &str| text.contains("-----BEGIN ") || text.contains("\"kty\"");
-    if public(file).is_ok() || file.text().is_ok_and(is_published) {
+    let is_der = SubjectPublicKeyInfoRef::from_der(&file.bytes).is_ok() || rsa_modulus(&file.bytes).is_some();
+    if is_der || file.text().is_ok_and(|text| text.contains("-----BEGIN ") || text.contains("\"kty\"")) {
         return Err(ConfigError::new(&file.path, "holds a key of a pair, and no secret"));
     }
     if file.bytes.len() < SECRET_BYTES_MIN {
@@ -106,13 +116,51 @@ fn secret_bytes(file: &File) -> Result<&[u8], ConfigError> {
     Ok(&file.bytes)
 }
 
-pub(super) fn public(file: &File) -> Result<Key, ConfigError> {
-    let pem = file.text().ok().and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()).ok());
-    let info = SubjectPublicKeyInfoRef::from_der(pem.as_deref().unwrap_or(&file.bytes));
-    let key = match info.map(|info| (info.algorithm.oid, info.subject_public_key.raw_bytes())) {
-        Ok((kind, key)) if kind == RSA_ENCRYPTION => DecodingKey::from_rsa_der(key),
-        Ok((kind, key)) if kind == ID_EC_PUBLIC_KEY => DecodingKey::from_ec_der(key),
-        _ => return Err(ConfigError::new(&file.path, "holds no public key, RSA or EC, as PEM or DER")),
+/// Returns every public key of a PEM file, or the one key of a DER file. Each must be able to verify one of `allowed`.
+pub(super) fn public(file: &File, allowed: &[Algorithm]) -> Result<Vec<Key>, ConfigError> {
+    let refused = |reason: &str| ConfigError::new(&file.path, reason);
+    // The parser skips the label of PKCS #1. `public_key` tells the two encodings apart by their content.
+    let pem = normalize_pem(&file.bytes).replace(" RSA PUBLIC KEY-----", " PUBLIC KEY-----");
+    if !pem.contains("-----BEGIN ") {
+        return Ok(vec![public_key(&file.bytes, allowed).map_err(|reason| refused(&reason))?]);
+    }
+    if !pem.contains("-----BEGIN PUBLIC KEY-----") {
+        return Err(refused(if pem.contains("PRIVATE KEY-----") {
+            "holds a private key; write its public key with `openssl pkey -pubout`"
+        } else if pem.contains("CERTIFICATE-----") {
+            "holds a certificate; write its public key with `openssl x509 -pubkey -noout`"
+        } else {
+            NO_PUBLIC_KEY
+        }));
+    }
+    let mut keys = Vec::new();
+    for (der, number) in SubjectPublicKeyInfoDer::pem_slice_iter(pem.as_bytes()).zip(1..) {
+        let der = der.map_err(|_| refused(&format!("key {number} is not valid PEM")))?;
+        keys.push(public_key(&der, allowed).map_err(|reason| refused(&format!("key {number}: {reason}")))?);
+    }
+    if keys.is_empty() { Err(refused(NO_PUBLIC_KEY)) } else { Ok(keys) }
+}
+
+fn public_key(der: &[u8], allowed: &[Algorithm]) -> Result<Key, String> {
+    let (kind, bytes) = match SubjectPublicKeyInfoRef::from_der(der) {
+        Ok(info) => (KeyKind::of(&info), info.subject_public_key.raw_bytes()),
+        Err(_) => (KeyKind::of_rsa(rsa_modulus(der).ok_or(NO_PUBLIC_KEY)?), der),
     };
+    let (key, algorithms): (_, &[Algorithm]) = match kind.map_err(|reason| reason.to_string())? {
+        KeyKind::Rsa => {
+            (DecodingKey::from_rsa_der(bytes), &[Algorithm::RS256, Algorithm::RS384, Algorithm::RS512])
+        }
+        KeyKind::Ed25519 => return Err("an Ed25519 key cannot verify tokens; use RSA or ECDSA".into()),
+        _ if bytes.first() != Some(&UNCOMPRESSED_POINT) => {
+            return Err(
+                "the key is compressed; convert it with `openssl ec -pubin -conv_form uncompressed`".into()
+            );
+        }
+        KeyKind::P256 => (DecodingKey::from_ec_der(bytes), &[Algorithm::ES256]),
+        KeyKind::P384 => (DecodingKey::from_ec_der(bytes), &[Algorithm::ES384]),
+    };
+    if !algorithms.iter().any(|algorithm| allowed.contains(algorithm)) {
+        return Err(format!("the key is for {:?}, which is not in --auth-token-algorithms", algorithms[0]));
+    }
     Ok(Key { id: None, key })
 }

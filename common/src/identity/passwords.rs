@@ -1,19 +1,21 @@
 //! Users and the hashes of their passwords, in a file of `htpasswd`.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-use super::{ConfigError, Identity, Rejected, apr1};
+use super::{ConfigError, Identity, Rejected, apr1, check_role};
 use crate::reloaded::{File, FromFiles};
 
 /// The same for both, so that users cannot be guessed.
 const WRONG: Rejected = Rejected::Invalid("unknown user or wrong password");
 /// Hashing takes longer with every byte.
 const LOGIN_BYTES_MAX: usize = 1024;
+const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 
 type Users = BTreeMap<String, User>;
 
@@ -81,18 +83,30 @@ impl User {
     }
 }
 
+/// Each line is `USER:HASH`, or `USER:HASH:COMMENT` as nginx allows.
 fn parse(file: &File) -> Result<Users, ConfigError> {
-    let is_known = |hash: &str| hash.starts_with(apr1::PREFIX) || hash.parse::<bcrypt::HashParts>().is_ok();
-    let user = |(line, number): (&str, usize)| match line.split_once(':') {
-        Some((name, hash)) if is_known(hash) => {
-            Ok((name.to_owned(), User { hash: hash.to_owned(), verified: OnceLock::new() }))
-        }
-        _ => {
-            let reason =
-                format!("line {number} is not USER:HASH with bcrypt or MD5; write it with `htpasswd -B`");
-            Err(ConfigError::new(&file.path, reason))
+    let user = |(line, number): (&str, usize)| {
+        let mut fields = line.split(':').map(str::trim);
+        match (fields.next(), fields.next()) {
+            (Some(name), Some(hash)) if check_role(name).is_ok() && can_verify(hash) => {
+                Ok((name.to_owned(), User { hash: hash.to_owned(), verified: OnceLock::new() }))
+            }
+            _ => {
+                let reason =
+                    format!("line {number} is not USER:HASH with bcrypt or MD5; write it with `htpasswd -B`");
+                Err(ConfigError::new(&file.path, reason))
+            }
         }
     };
-    let lines = file.text()?.lines().map(str::trim).zip(1..);
+    let text = file.text()?;
+    // Concatenated files can have a byte order mark on any line.
+    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()).zip(1..);
     lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(user).collect()
+}
+
+fn can_verify(hash: &str) -> bool {
+    match hash.strip_prefix(apr1::PREFIX) {
+        Some(rest) => rest.split_once('$').is_some_and(|(_, digest)| digest.len() == apr1::HASH_BYTES),
+        None => hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| BCRYPT_COSTS.contains(&parts.get_cost())),
+    }
 }

@@ -1,7 +1,7 @@
 //! JSON Web Tokens (RFC 7519): which are taken, and whose they are.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use jsonwebtoken::errors::ErrorKind;
@@ -26,8 +26,22 @@ const NO_KEY_SET: Rejected = Rejected::Unavailable("the key set cannot be fetche
 
 /// Header and claims of a token as it states them. Nothing is verified.
 pub fn inspect(token: &str) -> Option<Value> {
-    let token = jsonwebtoken::dangerous::insecure_decode::<Value>(token).ok()?;
+    let token = jsonwebtoken::dangerous::insecure_decode::<Value>(bare(token)).ok()?;
     Some(json!({ "header": token.header, "claims": token.claims }))
+}
+
+/// Strips what people copy along with a token: the HTTP header and its scheme, the prefix of Pulsar's `authParams`, and quotes.
+pub(super) fn bare(text: &str) -> &str {
+    let mut token = text.trim();
+    token = token.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(token);
+    for prefix in ["authorization:", "bearer ", "token:"] {
+        if let Some((head, rest)) = token.split_at_checked(prefix.len())
+            && head.eq_ignore_ascii_case(prefix)
+        {
+            token = rest.trim_start();
+        }
+    }
+    token
 }
 
 pub(super) struct Tokens {
@@ -41,24 +55,19 @@ impl Tokens {
     pub(super) fn load(config: TokenConfig, clock: SharedClock) -> Result<Self, ConfigError> {
         signatures::install();
         let mut files = Vec::new();
-        let mut follow = |path: &PathBuf, parse: fn(&File) -> Result<Vec<Key>, ConfigError>| {
-            FromFiles::load(vec![path.clone()], move |read| parse(&read[0]).map(Arc::from))
-                .map(|file| files.push(file))
-        };
         for path in &config.secrets {
-            follow(path, |file| Ok(vec![keys::secret(file)?]))?;
+            files.push(follow(path, |file| Ok(vec![keys::secret(file)?]))?);
         }
         for path in &config.public_keys {
-            follow(path, |file| Ok(vec![keys::public(file)?]))?;
+            let allowed = config.algorithms.clone();
+            files.push(follow(path, move |file| keys::public(file, &allowed))?);
         }
         let mut published = None;
         match &config.key_set {
             Some(url) if url.contains("://") => {
                 published = Some(Arc::new(Published::new(url, clock.clone())?))
             }
-            Some(path) => follow(&path.into(), |file| {
-                key_set::parse(file.text()?).map_err(|reason| ConfigError::new(&file.path, reason))
-            })?,
+            Some(path) => files.push(follow(Path::new(path), key_set::parse_file)?),
             None => {}
         }
         Ok(Self { config, files, published, clock })
@@ -66,6 +75,8 @@ impl Tokens {
 
     /// Blocks for as long as the file system does.
     pub(super) fn verify(&self, token: &str) -> Result<Identity, Rejected> {
+        // Clients send the contents of their token file as they find them.
+        let token = bare(token);
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Rejected::Invalid("the token is longer than 16 KiB"));
         }
@@ -142,6 +153,13 @@ impl Tokens {
             expires_ms,
         })
     }
+}
+
+fn follow(
+    path: &Path,
+    parse: impl Fn(&File) -> Result<Vec<Key>, ConfigError> + Send + Sync + 'static,
+) -> Result<FromFiles<Arc<[Key]>, ConfigError>, ConfigError> {
+    FromFiles::load(vec![path.to_owned()], move |files| parse(&files[0]).map(Arc::from))
 }
 
 /// Each name once: of two, the issuer may have checked the other one.

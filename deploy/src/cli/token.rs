@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::identity::keys::{self, Algorithm, Generated};
 use magnetar_common::identity::{check_role, tokens};
+use magnetar_common::text;
 use serde_json::json;
 
 use crate::output;
@@ -96,11 +97,12 @@ fn create(args: Create) -> Result<()> {
 }
 
 fn inspect(file: &Path) -> Result<()> {
-    let mut token = String::new();
+    let mut bytes = Vec::new();
     // The name is not repeated: it may be the token itself.
-    let read = fs::File::open(file).and_then(|file| file.take(1 << 20).read_to_string(&mut token));
+    let read = fs::File::open(file).and_then(|file| file.take(1 << 20).read_to_end(&mut bytes));
     read.context("read the file with the token")?;
-    let mut said = tokens::inspect(token.trim_start_matches('\u{feff}').trim())
+    let mut said = text::decode(&bytes)
+        .and_then(|token| tokens::inspect(&token))
         .context("this is no signed JSON Web Token; `magnetar token create` makes one")?;
     if let Some(end) = said["claims"]["exp"].as_i64() {
         said["expiresInSeconds"] =

@@ -1,5 +1,7 @@
 //! The files in `vectors/` were made with OpenSSL, the hashes with `openssl passwd` and libcrypt.
 
+mod files;
+
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,9 +21,9 @@ use crate::random::{SeededRandom, SharedRandom};
 
 const SECRET: &[u8] = &[7; 32];
 const HS256: &str = r#"{"alg":"HS256"}"#;
-const RSA_KEY: &str = include_str!("vectors/rs256.pem");
-const RSA_SET: &str = include_str!("vectors/rs256.jwks");
-const RSA_TOKEN: &str = include_str!("vectors/rs256.jwt").trim_ascii();
+const RSA_KEY: &str = include_str!("../vectors/rs256.pem");
+const RSA_SET: &str = include_str!("../vectors/rs256.jwks");
+const RSA_TOKEN: &str = include_str!("../vectors/rs256.jwt").trim_ascii();
 
 struct Bench {
     dir: tempfile::TempDir,
@@ -60,6 +62,12 @@ fn signed(header: &str, claims: &str, secret: &[u8]) -> String {
     let text = [header, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), text.as_bytes());
     format!("{text}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
+}
+
+/// Returns the private and the public key as DER.
+fn key_pair(algorithm: Algorithm) -> (Vec<u8>, Vec<u8>) {
+    let Ok(Generated::Pair { private, public }) = keys::generate(algorithm) else { panic!("a pair") };
+    (private, public)
 }
 
 async fn role(
@@ -252,7 +260,8 @@ proptest! {
     #[test]
     fn any_bytes_are_no_certificate_key_set_or_token(bytes: Vec<u8>) {
         let text = String::from_utf8_lossy(&bytes);
-        prop_assert!(Certificate::parse(&bytes).is_none() && key_set::parse(&text).is_err());
+        let file = crate::reloaded::File { path: "keys".into(), bytes: bytes.clone() };
+        prop_assert!(Certificate::parse(&bytes).is_none() && key_set::parse_file(&file).is_err());
         prop_assert!(tokens::inspect(&text).is_none());
         let headers = HeaderValue::from_bytes(&bytes).map(|value| (header::AUTHORIZATION, value));
         prop_assert_eq!(Credentials::of_headers(&headers.into_iter().collect()), Credentials::None);
