@@ -26,13 +26,13 @@ pub struct TokenConfig {
     pub secrets: Vec<PathBuf>,
     /// Files with public keys, RSA or EC: any number as PEM, or one as DER.
     pub public_keys: Vec<PathBuf>,
-    /// File or URL of a JSON Web Key Set.
+    /// File or URL of a JSON Web Key Set, or the URL of an OpenID Connect issuer or of its discovery document.
     pub key_set: Option<String>,
     /// No other is taken, whatever a token says.
     pub algorithms: Vec<Algorithm>,
     /// Must be among a token's `aud`.
     pub audience: Option<String>,
-    /// Must be a token's `iss`.
+    /// Must be a token's `iss`. If unset, discovered keys accept only the issuer of their discovery document.
     pub issuer: Option<String>,
     /// The claim that names the role; of a list the first counts.
     pub role_claim: String,

@@ -9,6 +9,8 @@ mod credentials;
 mod key_set;
 pub mod keys;
 mod passwords;
+mod provider;
+mod published;
 mod signatures;
 #[cfg(test)]
 mod tests;
@@ -48,7 +50,7 @@ pub enum Rejected {
     /// Trying the same again is of no use.
     #[error("authentication failed: {0}")]
     Invalid(&'static str),
-    /// The credentials may be good.
+    /// The credentials may be good, but cannot be checked now. Report this as a retriable error, and keep open sessions.
     #[error("credentials cannot be checked now: {0}; try again")]
     Unavailable(&'static str),
 }
@@ -88,7 +90,7 @@ impl Authenticator {
     /// Who the peer is. Wrong credentials are refused, and never taken for none. Cancel-safe.
     pub async fn authenticate(&self, credentials: &Credentials, link: &Link) -> Result<Identity, Rejected> {
         let identity = match (credentials.clone(), self.tokens.clone(), self.passwords.clone()) {
-            (Credentials::Token(token), Some(tokens), _) => self.by_token(tokens, token).await?,
+            (Credentials::Token(token), Some(tokens), _) => tokens.verify(&token, &self.checks).await?,
             (Credentials::Basic(login), _, Some(passwords)) => {
                 let attempt = on_a_thread(&self.checks, move || passwords.attempt(&login)).await??;
                 match attempt.remembered() {
@@ -100,15 +102,6 @@ impl Authenticator {
         };
         check_role(&identity.role)?;
         Ok(identity)
-    }
-
-    async fn by_token(&self, tokens: Arc<Tokens>, token: String) -> Result<Identity, Rejected> {
-        let verify = || {
-            let (tokens, token) = (tokens.clone(), token.clone());
-            on_a_thread(&self.checks, move || tokens.verify(&token))
-        };
-        let outcome = verify().await?;
-        if tokens.refresh_after(&outcome).await { verify().await? } else { outcome }
     }
 
     fn by_link(&self, link: &Link) -> Result<Identity, Rejected> {

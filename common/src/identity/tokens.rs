@@ -5,13 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, Validation};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, Header, Validation};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::{Map, Value, json};
+use tokio::sync::Semaphore;
 
-use super::key_set::{self, Published};
 use super::keys::{self, Key};
-use super::{ConfigError, Identity, Rejected, TokenConfig, signatures};
+use super::provider::ProviderKeys;
+use super::published::Published;
+use super::{ConfigError, Identity, Rejected, TokenConfig, key_set, on_a_thread, signatures};
 use crate::clock::SharedClock;
 use crate::reloaded::{File, FromFiles};
 
@@ -21,8 +23,8 @@ const TOKEN_BYTES_MAX: usize = 16 << 10;
 const AHEAD_MS: u64 = 5_000;
 
 const MALFORMED: Rejected = Rejected::Invalid("the token is no well-formed, signed JSON Web Token");
-const UNKNOWN_KEY: Rejected = Rejected::Invalid("the token is not signed with a key that is known here");
-const NO_KEY_SET: Rejected = Rejected::Unavailable("the key set cannot be fetched");
+pub(super) const UNKNOWN_KEY: Rejected =
+    Rejected::Invalid("the token is not signed with a key that is known here");
 
 /// Header and claims of a token as it states them. Nothing is verified.
 pub fn inspect(token: &str) -> Option<Value> {
@@ -51,6 +53,11 @@ pub(super) struct Tokens {
     clock: SharedClock,
 }
 
+struct Unverified {
+    header: Header,
+    token: String,
+}
+
 impl Tokens {
     pub(super) fn load(config: TokenConfig, clock: SharedClock) -> Result<Self, ConfigError> {
         signatures::install();
@@ -73,25 +80,60 @@ impl Tokens {
         Ok(Self { config, files, published, clock })
     }
 
-    /// Blocks for as long as the file system does.
-    pub(super) fn verify(&self, token: &str) -> Result<Identity, Rejected> {
+    /// Tries the keys in files, then the provider's. Signatures are checked on a thread, under a permit of `checks`. Cancel-safe.
+    pub(super) async fn verify(
+        self: &Arc<Self>,
+        token: &str,
+        checks: &Arc<Semaphore>,
+    ) -> Result<Identity, Rejected> {
         // Clients send the contents of their token file as they find them.
-        let token = bare(token);
+        let token = Arc::new(self.parse(bare(token))?);
+        if !self.files.is_empty() {
+            let (this, token) = (self.clone(), token.clone());
+            let with_files = move || {
+                let sets: Vec<_> = this.files.iter().map(FromFiles::current).collect();
+                this.verify_with(&token, &sets, None)
+            };
+            let outcome = on_a_thread(checks, with_files).await?;
+            if outcome != Err(UNKNOWN_KEY) {
+                return outcome;
+            }
+        }
+        // A provider publishes no secrets, so its outage must not delay the refusal of a token that is signed with one.
+        let is_public = token.header.alg.family() != AlgorithmFamily::Hmac;
+        let published = self.published.as_ref().filter(|_| is_public).ok_or(UNKNOWN_KEY)?;
+        let with_published = |set: ProviderKeys| {
+            let (this, token) = (self.clone(), token.clone());
+            let verify = move || this.verify_with(&token, &[set.keys], set.issuer.as_deref());
+            async move { on_a_thread(checks, verify).await? }
+        };
+        published.verify(with_published).await
+    }
+
+    fn parse(&self, token: &str) -> Result<Unverified, Rejected> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Rejected::Invalid("the token is longer than 16 KiB"));
         }
         let header = jsonwebtoken::decode_header(token).map_err(|_| MALFORMED)?;
         if !self.config.algorithms.contains(&header.alg) {
-            return Err(Rejected::Invalid("the token's algorithm is not taken here"));
+            return Err(Rejected::Invalid(
+                "the token's algorithm is not allowed; see --auth-token-algorithms",
+            ));
         }
-        let published = self.published.as_deref().map(Published::known);
-        let mut sets: Vec<_> = self.files.iter().map(FromFiles::current).collect();
-        sets.extend(published.as_ref().map(|known| known.keys.clone()));
+        Ok(Unverified { header, token: token.to_owned() })
+    }
+
+    fn verify_with(
+        &self,
+        Unverified { header, token }: &Unverified,
+        sets: &[Arc<[Key]>],
+        discovered_issuer: Option<&str>,
+    ) -> Result<Identity, Rejected> {
         let fits = |key: &&Key| {
             let is_another = key.id.is_some() && header.kid.is_some() && key.id != header.kid;
             key.key.family() == header.alg.family() && !is_another
         };
-        let validation = self.validation(header.alg);
+        let validation = self.validation(header.alg, discovered_issuer);
         for key in sets.iter().flat_map(|set| set.iter()).filter(fits) {
             return match jsonwebtoken::decode(token, &key.key, &validation).map_err(|error| error.into_kind())
             {
@@ -107,21 +149,10 @@ impl Tokens {
                 Err(_) => Err(MALFORMED),
             };
         }
-        Err(if published.is_some_and(|known| !known.is_current) { NO_KEY_SET } else { UNKNOWN_KEY })
+        Err(UNKNOWN_KEY)
     }
 
-    /// Follows the published keys. True: they may have changed the outcome.
-    pub(super) async fn refresh_after(&self, outcome: &Result<Identity, Rejected>) -> bool {
-        let Some(published) = &self.published else { return false };
-        let lacks_key = [Err(UNKNOWN_KEY), Err(NO_KEY_SET)].contains(outcome);
-        match lacks_key {
-            true => published.refresh().await,
-            false => published.keep_fresh(),
-        }
-        lacks_key
-    }
-
-    fn validation(&self, algorithm: Algorithm) -> Validation {
+    fn validation(&self, algorithm: Algorithm, discovered_issuer: Option<&str>) -> Validation {
         let mut validation = Validation::new(algorithm);
         // Times are compared with our own clock, and Pulsar's tokens need not expire.
         validation.validate_exp = false;
@@ -131,7 +162,8 @@ impl Tokens {
             validation.set_audience(&[audience]);
             validation.required_spec_claims.insert("aud".into());
         }
-        if let Some(issuer) = &self.config.issuer {
+        // Some providers sign for all their customers with the same keys.
+        if let Some(issuer) = self.config.issuer.as_deref().or(discovered_issuer) {
             validation.set_issuer(&[issuer]);
             validation.required_spec_claims.insert("iss".into());
         }

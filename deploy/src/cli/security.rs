@@ -42,7 +42,7 @@ pub(super) struct Args {
     /// Take tokens that one of these public keys verifies (RSA or EC; PEM or DER)
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     auth_token_public_key: Vec<PathBuf>,
-    /// Take tokens that a key of this JSON Web Key Set verifies, as providers of OAuth2 and OIDC publish it
+    /// Take tokens that a key of this JSON Web Key Set verifies; the URL of an OpenID Connect issuer works too
     #[arg(long, value_name = "FILE|URL")]
     auth_token_jwks: Option<String>,
     /// The only algorithms that tokens may have; a key verifies those of its own kind [default: HS256,RS256,ES256]
@@ -51,7 +51,7 @@ pub(super) struct Args {
     /// The audience that tokens must name
     #[arg(long, value_name = "NAME")]
     auth_token_audience: Option<String>,
-    /// The issuer that tokens must name
+    /// The issuer that tokens must name; if it is a URL and no key is given, its keys are discovered
     #[arg(long, value_name = "NAME")]
     auth_token_issuer: Option<String>,
     /// The claim of a token that names its role
@@ -142,10 +142,11 @@ impl Args {
     }
 
     fn tokens(&self) -> Result<Option<TokenConfig>> {
-        if self.auth_token_secret.is_empty()
-            && self.auth_token_public_key.is_empty()
-            && self.auth_token_jwks.is_none()
-        {
+        let has_key_files = !self.auth_token_secret.is_empty() || !self.auth_token_public_key.is_empty();
+        let issuer_url =
+            self.auth_token_issuer.clone().filter(|issuer| !has_key_files && issuer.contains("://"));
+        let key_set = self.auth_token_jwks.clone().or(issuer_url);
+        if !has_key_files && key_set.is_none() {
             ensure!(
                 self.auth_token_audience.is_none()
                     && self.auth_token_issuer.is_none()
@@ -155,14 +156,13 @@ impl Args {
             return Ok(None);
         }
         ensure!(
-            self.auth_token_audience.is_some()
-                || !self.auth_token_jwks.as_ref().is_some_and(|set| set.contains("://")),
+            self.auth_token_audience.is_some() || !key_set.as_ref().is_some_and(|set| set.contains("://")),
             "a provider signs tokens for other services too: name this one's in --auth-token-audience"
         );
         Ok(Some(TokenConfig {
             secrets: self.auth_token_secret.clone(),
             public_keys: self.auth_token_public_key.clone(),
-            key_set: self.auth_token_jwks.clone(),
+            key_set,
             algorithms: match self.auth_token_algorithms.is_empty() {
                 true => TokenConfig::default().algorithms,
                 false => self.auth_token_algorithms.clone(),
@@ -185,5 +185,27 @@ impl Ports {
             quic,
             required: security.tls_required,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches};
+
+    use super::*;
+
+    fn key_set(flags: &str) -> Result<Option<String>> {
+        let command = Args::augment_args(clap::Command::new("test").no_binary_name(true));
+        let args = Args::from_arg_matches(&command.try_get_matches_from(flags.split(' '))?)?;
+        Ok(args.tokens()?.and_then(|tokens| tokens.key_set))
+    }
+
+    #[test]
+    fn an_issuer_url_is_discovered_only_if_no_key_is_given() {
+        let issuer = "--auth-token-issuer https://issuer.invalid";
+        assert!(key_set(issuer).unwrap_err().to_string().contains("--auth-token-audience"));
+        let discovered = key_set(&format!("{issuer} --auth-token-audience a")).unwrap();
+        assert_eq!(discovered.as_deref(), Some("https://issuer.invalid"));
+        assert_eq!(key_set(&format!("{issuer} --auth-token-public-key key")).unwrap(), None);
     }
 }

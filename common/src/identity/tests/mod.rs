@@ -1,10 +1,9 @@
 //! The files in `vectors/` were made with OpenSSL, the hashes with `openssl passwd` and libcrypt.
 
 mod files;
+mod provider;
 
 use std::path::PathBuf;
-use std::sync::Mutex;
-use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -179,37 +178,6 @@ async fn a_replaced_key_counts_at_once_and_a_broken_one_never() {
     bench.file("secret", [8; 32]);
     assert!(role(&authenticator, "token", &old).await.is_err());
     assert!(role(&authenticator, "token", &new).await.is_ok());
-}
-
-#[tokio::test]
-async fn a_published_key_set_is_fetched_for_unknown_keys_and_outlasts_its_provider() {
-    static SERVED: Mutex<(&str, u32)> = Mutex::new(("down", 0));
-    let serve = axum::routing::get(|| async {
-        let mut served = SERVED.lock().unwrap();
-        served.1 += 1;
-        served.0
-    });
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let key_set = Some(format!("http://{}/", listener.local_addr().unwrap()));
-    tokio::spawn(axum::serve(listener, axum::Router::new().route("/", serve)).into_future());
-    let bench = Bench::new();
-    let authenticator = bench.of_tokens(TokenConfig { key_set, ..TokenConfig::default() });
-    let publish = |set| {
-        SERVED.lock().unwrap().0 = set;
-        bench.clock.advance(Duration::from_secs(3));
-    };
-    let unknown = signed(r#"{"alg":"RS256","kid":"2"}"#, "{}", SECRET);
-    for _ in 0..5 {
-        assert!(matches!(role(&authenticator, "token", RSA_TOKEN).await, Err(Rejected::Unavailable(_))));
-    }
-    assert_eq!(SERVED.lock().unwrap().1, 1, "strangers cannot have the provider flooded");
-    publish(RSA_SET);
-    assert_eq!(role(&authenticator, "token", RSA_TOKEN).await.unwrap(), "orders");
-    for (set, still_counts) in [("down", true), (r#"{"keys":[]}"#, false)] {
-        publish(set);
-        assert!(role(&authenticator, "token", &unknown).await.is_err());
-        assert_eq!(role(&authenticator, "token", RSA_TOKEN).await.is_ok(), still_counts);
-    }
 }
 
 #[tokio::test]
