@@ -58,12 +58,37 @@ pub fn count(number: u64) -> String {
 pub fn printable(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for letter in text.chars() {
-        match letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => line.extend(letter.escape_default()),
-            false => line.push(letter),
+        if is_terminal_control(letter) {
+            line.extend(letter.escape_default());
+        } else {
+            line.push(letter);
         }
     }
     line
+}
+
+/// Makes any bytes safe to show on a terminal, and keeps line feeds and tabs.
+///
+/// Other control characters become JSON escapes, so a JSON document stays valid. Bytes that are not UTF-8 become `\xNN`.
+pub fn for_terminal(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter {
+                '\n' | '\t' => text.push(letter),
+                '\r' => text.push_str("\\r"),
+                _ if is_terminal_control(letter) => _ = write!(text, "\\u{:04x}", u32::from(letter)),
+                _ => text.push(letter),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+/// Includes the characters that reverse the direction of text.
+fn is_terminal_control(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Decodes a text file and drops its byte order mark. Accepts UTF-8, and UTF-16 with a mark, which Windows PowerShell writes.
@@ -118,5 +143,12 @@ mod tests {
     fn escapes_of_terminals_and_odd_digits_do_not_pass() {
         assert_eq!(printable("é\n\u{1b}[2J"), r"é\n\u{1b}[2J");
         assert_eq!(["00 fF", "0", "0g"].map(from_hex), [Some(vec![0, 255]), None, None]);
+    }
+
+    #[test]
+    fn a_terminal_gets_text_lines_and_tabs_but_no_control_character() {
+        assert_eq!(for_terminal("é\tb\n".as_bytes()), "é\tb\n");
+        assert_eq!(for_terminal("\x1b[2J\r\x07\u{9b}\u{202e}".as_bytes()), r"\u001b[2J\r\u0007\u009b\u202e");
+        assert_eq!(for_terminal(b"\x9b2J\xff"), r"\x9b2J\xff");
     }
 }

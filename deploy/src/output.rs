@@ -4,11 +4,12 @@
 //! Must never know: what is said. Nothing here panics or ends a service: a pipe may be closed, a disk full.
 
 use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::telemetry;
-use magnetar_common::text::printable;
+use magnetar_common::text::{for_terminal, printable};
 
 /// The reader of our output wants no more, as `head` does. Not a failure: a command that meets it ends quietly.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +18,31 @@ pub(crate) struct Closed;
 
 /// Writes a result and its line end.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
-    written(writeln!(io::stdout(), "{text}"))
+    print_bytes(&[text.as_bytes()])
+}
+
+/// Writes the parts as one line. A pipe or a file gets them unchanged; a terminal gets control characters as escapes.
+pub(crate) fn print_bytes(parts: &[&[u8]]) -> anyhow::Result<()> {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    written(write_line(&mut io::stdout().lock(), *IS_TERMINAL, parts))
+}
+
+/// Clears the terminal, then prints `text`.
+pub(crate) fn print_screen(text: &str) -> anyhow::Result<()> {
+    written(io::stdout().write_all(b"\x1b[H\x1b[2J"))?;
+    print(text)
+}
+
+fn write_line(out: &mut impl Write, is_terminal: bool, parts: &[&[u8]]) -> io::Result<()> {
+    for part in parts {
+        if is_terminal {
+            out.write_all(for_terminal(part).as_bytes())?;
+        } else {
+            out.write_all(part)?;
+        }
+    }
+    out.write_all(b"\n")?;
+    out.flush()
 }
 
 /// Tells a reader that wants no more from one that cannot be served.
@@ -81,5 +106,21 @@ pub(crate) async fn waiting<T: Send + 'static>(
             done = &mut work => return done?,
             () = clock.sleep(Duration::from_secs(1)) => status.show(&format!("waiting for the broker: {} s", clock.now().as_secs())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipe_gets_the_bytes_and_a_terminal_gets_escapes() {
+        let line = |is_terminal| {
+            let mut out = Vec::new();
+            write_line(&mut out, is_terminal, &[b"\x1b[2J", b"\t", b"\x9b\r"]).unwrap();
+            out
+        };
+        assert_eq!(line(false), b"\x1b[2J\t\x9b\r\n");
+        assert_eq!(line(true), b"\\u001b[2J\t\\x9b\\r\n");
     }
 }

@@ -12,7 +12,6 @@ use super::{Output, Rest, summary};
 use crate::output;
 
 const EVERY: Duration = Duration::from_secs(2);
-const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 #[derive(Debug, clap::Args)]
 #[group(id = "top")]
@@ -41,7 +40,7 @@ pub(crate) async fn run(args: Args, rest: Rest, output: Output) -> Result<()> {
         return output::print(&text);
     }
     loop {
-        output::print(&format!("{CLEAR_SCREEN}{text}"))?;
+        output::print_screen(&text)?;
         SystemClock::default().sleep(EVERY).await;
         // A broker that restarts is worth watching.
         text = draw().unwrap_or_else(|error| format!("{error:#}"));

@@ -1,6 +1,6 @@
 //! `magnetar client browse`: prints the messages that a broker finds.
 
-use std::io::{self, BufRead, Write};
+use std::io::BufRead;
 
 use anyhow::{Context, Result, bail};
 use magnetar_broker::browse::{Id, Line, Message, Progress, Query};
@@ -60,7 +60,7 @@ enum Output {
     Table,
     /// An object a line
     Json,
-    /// The payload's own bytes, and a line end
+    /// The payload's own bytes, and a line end; a terminal gets control characters as escapes
     Raw,
 }
 
@@ -136,9 +136,7 @@ fn print_raw(message: &Message) -> Result<()> {
     if let Some(note) = &message.note {
         output::error(&format!("message {} is {note}", message.id));
     }
-    let mut bytes = from_hex(&message.payload).context("the broker has sent no hex")?;
-    bytes.push(b'\n');
-    output::written(io::stdout().write_all(&bytes))
+    output::print_bytes(&[&from_hex(&message.payload).context("the broker has sent no hex")?])
 }
 
 /// Rows are printed as they come, so a column widens when it must.

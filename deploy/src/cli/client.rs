@@ -4,7 +4,7 @@
 //! Must never know: frames; it speaks to a broker through [`crate::client`].
 
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -254,7 +254,7 @@ async fn receive(consumers: &mut VecDeque<Consumer>, wanted: u64) -> anyhow::Res
                 let room = if wanted == 0 { u64::MAX } else { wanted - received };
                 let taken = messages.len().min(usize::try_from(room).unwrap_or(usize::MAX));
                 for message in &messages[..taken] {
-                    output::written(print(message.key.as_deref(), &message.payload))?;
+                    print(message.key.as_deref(), &message.payload)?;
                 }
                 received += taken as u64;
                 if taken < messages.len() {
@@ -292,14 +292,11 @@ async fn next_entry(consumers: &mut VecDeque<Consumer>) -> anyhow::Result<(usize
 }
 
 /// `key<TAB>payload`, or the payload alone.
-fn print(key: Option<&str>, payload: &[u8]) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
-    if let Some(key) = key {
-        write!(out, "{key}\t")?;
+fn print(key: Option<&str>, payload: &[u8]) -> anyhow::Result<()> {
+    match key {
+        Some(key) => output::print_bytes(&[key.as_bytes(), b"\t", payload]),
+        None => output::print_bytes(&[payload]),
     }
-    out.write_all(payload)?;
-    out.write_all(b"\n")?;
-    out.flush()
 }
 
 #[cfg(test)]

@@ -8,8 +8,6 @@ pub(super) mod forget;
 pub(super) mod readmit;
 pub(super) mod under_replicated;
 
-use std::io::{self, Write};
-
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::{Environment, layout};
 
@@ -30,5 +28,5 @@ async fn connect(args: metadata::Args) -> anyhow::Result<(SharedMetadata, Enviro
 
 /// Writes a line. Who has closed the pipe wants no more; the exit code still counts.
 fn say(line: &str) {
-    let _ = writeln!(io::stdout().lock(), "{line}");
+    let _ = crate::output::print(line);
 }

@@ -8,7 +8,6 @@ pub(super) mod repair;
 mod table;
 pub(super) mod verify;
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -64,7 +63,7 @@ impl Common {
 
 /// Writes a line. Who has closed the pipe wants no more; the exit code still counts.
 fn say(line: &str) {
-    let _ = writeln!(io::stdout().lock(), "{line}");
+    let _ = output::print(line);
 }
 
 /// Writes a value as one line of JSON.
