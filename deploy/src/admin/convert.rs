@@ -4,19 +4,20 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::verb::Values;
+use crate::cli::units;
 
-/// "90s", "5m", "3h", "2d", "1w", "1y", or a bare number of seconds; -1 stays what it is (without end).
+/// "90s", "1h30m", "2d", "1w", "1y", or a bare number of seconds; -1 stays what it is (without end).
 pub(super) fn seconds(text: &str) -> Result<i64> {
-    let unit = |last: char| match last {
-        's' => Some(1),
-        'm' => Some(60),
-        'h' => Some(3600),
-        'd' => Some(86_400),
-        'w' => Some(7 * 86_400),
-        'y' => Some(365 * 86_400),
-        _ => None,
+    // A year has 365 days, as in `pulsar-admin`.
+    let bare_or_years = scaled(text, |unit| (unit == 'y').then_some(365 * 86_400));
+    let with_units = || {
+        let time = units::any_duration(text.strip_prefix('+').unwrap_or(text))?;
+        i64::try_from(time.as_secs()).ok().filter(|_| time.subsec_nanos() == 0)
     };
-    scaled(text, unit).with_context(|| format!("'{text}' is no time: e.g. 90s, 5m, 3h, 2d or -1"))
+    bare_or_years
+        .ok()
+        .or_else(with_units)
+        .with_context(|| format!("'{text}' is no time: e.g. 90s, 5m, 3h, 2d or -1"))
 }
 
 /// "512K", "10M", "1G", "1T", or a bare number of bytes; -1 stays what it is (without limit).
@@ -91,6 +92,11 @@ mod tests {
             ["7", "2k", "1M", "1T", "-1"].map(|text| bytes(text).unwrap()),
             [7, 2048, 1 << 20, 1 << 40, -1]
         );
+        assert_eq!(
+            ["1y", "1w", "+5m", "1h30m"].map(|text| seconds(text).unwrap()),
+            [31_536_000, 604_800, 300, 5400]
+        );
+        assert!(seconds("500ms").is_err() && seconds("5M").is_err());
         for nonsense in ["", "m", "1x", "-5", "-5m", "999999999999y", "é"] {
             assert!(seconds(nonsense).is_err(), "{nonsense}");
             assert!(bytes(nonsense).is_err(), "{nonsense}");

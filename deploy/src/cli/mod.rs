@@ -20,7 +20,7 @@ mod security;
 mod send;
 mod standalone;
 mod token;
-mod units;
+pub(crate) mod units;
 mod usage;
 
 use std::ffi::{OsStr, OsString};

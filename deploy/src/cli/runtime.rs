@@ -22,11 +22,8 @@ pub(super) struct Args {
 }
 
 fn pause(text: &str) -> Result<Duration, String> {
-    let time = match text.strip_suffix("us") {
-        Some(micros) => micros.parse().ok().map(Duration::from_micros),
-        None => super::units::duration(text).ok(),
-    };
-    time.filter(|time| *time <= COALESCING_MAX)
+    super::units::any_duration(text.strip_prefix('+').unwrap_or(text))
+        .filter(|time| *time <= COALESCING_MAX)
         .ok_or_else(|| "use a time from 0us to 5ms, as in 500us".into())
 }
 

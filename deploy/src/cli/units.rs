@@ -1,4 +1,4 @@
-//! Sizes and times as users write them: a whole number and a unit.
+//! Sizes and times as users write them: a number and a unit.
 //!
 //! Called by: flags, as their value parsers. Must never know: which flag.
 
@@ -12,19 +12,28 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     parsed.ok_or_else(|| "use a whole number with B, KiB, MiB, GiB or TiB, as in 64MiB".to_owned())
 }
 
-/// A time: `500ms`, `30s`, `15m`, `12h`, `30d`.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    let millis = |unit: &str| units.iter().find(|(name, _)| *name == unit).map(|(_, millis)| *millis);
-    let parsed = split(text).and_then(|(number, unit)| number.checked_mul(millis(unit)?));
-    let parsed = parsed.map(Duration::from_millis);
-    parsed.ok_or_else(|| "use a whole number with ms, s, m, h or d, as in 30s".to_owned())
+/// Parses a time in any notation of `humantime`: `500us`, `90s`, `1h30m`, `1.5h`, `2 weeks`.
+///
+/// Months and years are refused: they have no fixed length, and `5M` is more likely a typo for five minutes.
+pub(crate) fn any_duration(text: &str) -> Option<Duration> {
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    if units.any(|unit| unit.starts_with(['M', 'y']) || unit.starts_with("mo")) {
+        return None;
+    }
+    humantime::parse_duration(text).ok()
 }
 
-/// The same, and not nothing.
+/// Parses a time of whole milliseconds, which fit into 64 bits.
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    any_duration(text)
+        .filter(|time| time.subsec_nanos() % 1_000_000 == 0 && u64::try_from(time.as_millis()).is_ok())
+        .ok_or_else(|| "use a number with ms, s, m, h, d or w, as in 30s or 1h30m".to_owned())
+}
+
+/// Parses a time like [`duration`], and refuses zero.
 pub(super) fn some_time(text: &str) -> Result<Duration, String> {
     duration(text).and_then(|time| match time {
-        Duration::ZERO => Err("it must be more than nothing".to_owned()),
+        Duration::ZERO => Err("must be greater than zero".to_owned()),
         time => Ok(time),
     })
 }
@@ -40,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_times_need_a_whole_number_and_a_known_unit() {
+    fn sizes_and_times_need_a_number_and_a_known_unit() {
         let good = [("0", 0), ("17B", 17), ("3KiB", 3072), ("64MiB", 64 << 20), ("2GiB", 2 << 30)];
         good.iter().for_each(|(text, expected)| assert_eq!(bytes(text), Ok(*expected), "{text}"));
         for text in ["", "MiB", "-1", "1.5GiB", "64MB", "64 MiB", "99999999999TiB", "1mib"] {
@@ -51,7 +60,9 @@ mod tests {
         assert_eq!(duration("15m"), Ok(Duration::from_secs(900)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
         assert_eq!(duration("1d"), duration("24h"));
-        for text in ["", "30", "s", "1w", "-1s"] {
+        assert_eq!(["1h30m", "1.5h", "90 min"].map(duration).to_vec(), vec![duration("90m"); 3]);
+        assert_eq!(duration("1w"), duration("7d"));
+        for text in ["", "30", "s", "-1s", "5M", "1y", "1ns", "18446744073709551615s"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }
