@@ -86,9 +86,9 @@ pub fn for_terminal(bytes: &[u8]) -> String {
     text
 }
 
-/// Includes the characters that reverse the direction of text.
+/// Includes Unicode's line separators, and the characters that change the direction of text.
 fn is_terminal_control(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Decodes a text file and drops its byte order mark. Accepts UTF-8, and UTF-16 with a mark, which Windows PowerShell writes.

@@ -123,10 +123,13 @@ fn write_whole(out: &mut impl Write, mut lines: &[u8]) -> u64 {
     0
 }
 
-/// The formatter hands over one event's line at a time, whole.
+/// The formatter writes one whole event at a time. Fields can hold users' text, so control characters are escaped here: no
+/// field can start a line of its own or steer a terminal.
 impl Write for &Queue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.push(line, WAITING_BYTES_MAX);
+        let text = String::from_utf8_lossy(line);
+        let escaped = crate::text::printable(text.strip_suffix('\n').unwrap_or(&text)) + "\n";
+        self.push(escaped.as_bytes(), WAITING_BYTES_MAX);
         Ok(line.len())
     }
 
@@ -228,7 +231,7 @@ mod tests {
     fn lines_that_cannot_be_written_are_counted_and_harm_nobody() {
         let reader = started();
         for _ in 0..3 {
-            reader.say("one\ntwo\n");
+            reader.queue.push_always("one\ntwo");
             reader.next();
             reader.answer(Err(io::ErrorKind::StorageFull.into()));
             reader.queue.flush(Duration::from_secs(60));
@@ -238,5 +241,12 @@ mod tests {
         reader.answer(Ok(()));
         let notice = reader.next();
         assert!(notice.contains("6 lines were dropped"), "{notice}");
+    }
+
+    #[test]
+    fn an_event_is_one_line_without_control_characters() {
+        let queue = Queue::default();
+        (&queue).write_all("name=a\nINFO\x1b[2J\u{2028}\n".as_bytes()).unwrap();
+        assert_eq!(queue.state().waiting, b"name=a\\nINFO\\u{1b}[2J\\u{2028}\n");
     }
 }
