@@ -81,3 +81,11 @@ impl Login {
 pub(crate) fn lacks_tls(error: &impl ToString) -> bool {
     error.to_string().contains("InvalidContentType")
 }
+
+/// Explains a TLS library's verdict on a certificate. Libraries pass on only the text of such errors.
+pub(crate) fn certificate_advice(error: &str) -> Option<&'static str> {
+    error.contains("CaUsedAsEndEntity").then_some(
+        "the server's certificate is marked as an authority; make a self-signed one with \
+         `openssl req -x509 -addext basicConstraints=CA:FALSE`",
+    )
+}

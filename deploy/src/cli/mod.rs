@@ -118,7 +118,11 @@ impl Refused {
 
 /// Prints a failure as the one line the contract promises and gives its exit code.
 pub(crate) fn fail(error: &anyhow::Error) -> ExitCode {
-    output::error(&failure_in_one_line(error));
+    let line = failure_in_one_line(error);
+    match crate::login::certificate_advice(&line) {
+        Some(advice) => output::error(&format!("{line}; {advice}")),
+        None => output::error(&line),
+    }
     ExitCode::FAILURE
 }
 
