@@ -9,6 +9,7 @@ pub mod admin;
 pub mod balance;
 pub mod broker;
 pub mod browse;
+mod compat;
 pub mod config;
 pub mod cursor;
 pub mod dispatch;

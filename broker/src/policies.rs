@@ -6,3 +6,6 @@ pub use magnetar_broker_topic::policies::{
     PolicyError, PolicySource, QuotaAction, RESOURCE_GROUP, Rate, ResourceGroup, StorageQuota, TopicPolicies,
     Traffic,
 };
+
+#[expect(deprecated, reason = "released paths")]
+pub use crate::compat::{ENTRY_FILTERS, RecentPolicies, StoredPolicies, are_entry_filters, follow};

@@ -7,6 +7,7 @@
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
 
 mod auth;
+mod compat;
 mod connection;
 mod discovery;
 mod messaging;

@@ -11,3 +11,6 @@ pub use magnetar_broker_core::namespace::{
     TopicFeeds, TopicRegistry, TopicWatch, Written, bootstrap, cluster_name, follow_policies, heartbeat_of,
     is_heartbeat, recording, topic_policies_key, version_bytes, version_of,
 };
+
+#[expect(deprecated, reason = "released paths")]
+pub use crate::compat::{BrokerRecord, BundleStats, Listener, Neighbours};

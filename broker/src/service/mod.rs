@@ -13,3 +13,6 @@ mod tests;
 mod wrong_port;
 
 pub use start::{Broker, StartError};
+
+#[expect(deprecated, reason = "released paths")]
+pub use crate::compat::{BrokerService, Connections, peer};

@@ -14,6 +14,7 @@ mod base;
 mod client;
 mod closing;
 mod compaction;
+pub mod compat;
 mod cut_off;
 mod delivery;
 mod departed;

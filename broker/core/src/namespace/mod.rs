@@ -8,6 +8,7 @@ mod bootstrap;
 mod broker_settings;
 mod cluster_records;
 mod common_policies;
+pub mod compat;
 mod error;
 mod heartbeat;
 mod isolation;

@@ -7,7 +7,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
 use super::error::StoreError;
-use super::marks::{Mode, Target};
+use super::marks::Target;
 use super::policies::PartitionedTopicMetadata;
 use super::records::put;
 use super::store::{NamespaceStore, parse_topics};
@@ -22,7 +22,7 @@ const INCARNATIONS: &str = "/counters/partitioned-topic";
 /// Records read at a time when a topic's stored partitions are listed. Their cursors' records lie between them.
 const PAGE: usize = 256;
 
-fn called(topic: &TopicName) -> String {
+pub(super) fn called(topic: &TopicName) -> String {
     format!("partitioned topic {topic}")
 }
 
@@ -220,17 +220,6 @@ impl NamespaceStore {
             Ok(())
         };
         self.records.update(&layout::partitioned_topic(topic), &called(topic), change).await.map(drop)
-    }
-
-    /// Marks the partitioned topic as deleted. From now on none of its partitions is loaded for a client, and a broker finishes
-    /// the deletion if the caller does not.
-    pub async fn begin_deletion(&self, topic: &TopicName) -> Result<(), StoreError> {
-        self.mark(&Target::Topic(topic.clone()), Mode::Forced, None).await.map(drop)
-    }
-
-    /// Removes the record; the caller deletes the partitions first.
-    pub async fn delete_partitioned(&self, topic: &TopicName) -> Result<(), StoreError> {
-        self.records.delete(&layout::partitioned_topic(topic), &called(topic)).await
     }
 }
 

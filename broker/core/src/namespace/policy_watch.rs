@@ -59,6 +59,17 @@ pub fn follow_policies(
     changes: PolicyChanges,
     clock: SharedClock,
 ) -> impl Future<Output = ()> + Send {
+    follow_with(metadata, topics, source, move || changes.note(), clock)
+}
+
+/// Works like [`follow_policies`], and calls `on_change` whenever cached policies become outdated.
+pub(super) fn follow_with(
+    metadata: SharedMetadata,
+    topics: Arc<TopicRegistry>,
+    source: Arc<dyn PolicySource>,
+    on_change: impl Fn() + Send,
+    clock: SharedClock,
+) -> impl Future<Output = ()> + Send {
     let of_namespaces = metadata.watch(layout::POLICIES);
     let of_bookies = metadata.watch(layout::LOCAL_POLICIES);
     let of_topics = metadata.watch(TOPIC_POLICIES);
@@ -66,12 +77,12 @@ pub fn follow_policies(
     let of_groups = metadata.watch(layout::RESOURCE_GROUPS);
     let of_deletions = metadata.watch(MARKS);
     // What was read before may have changed before the watches began.
-    changes.note();
+    on_change();
     run(
         [of_namespaces, of_bookies, of_topics, of_brokers, of_groups, of_deletions],
         topics,
         source,
-        changes,
+        on_change,
         clock,
     )
 }
@@ -80,7 +91,7 @@ async fn run(
     watches: [Watch; 6],
     topics: Arc<TopicRegistry>,
     source: Arc<dyn PolicySource>,
-    changes: PolicyChanges,
+    on_change: impl Fn(),
     clock: SharedClock,
 ) {
     let [mut of_namespaces, mut of_bookies, mut of_topics, mut of_brokers, mut of_groups, mut of_deletions] =
@@ -97,7 +108,7 @@ async fn run(
             event = of_groups.next() => event,
             Some(_) = of_deletions.next() => {
                 // Caches must forget a deleted topic, because the next one of that name has another id. No policy has changed.
-                changes.note();
+                on_change();
                 continue;
             }
             () = &mut telling => {
@@ -112,7 +123,7 @@ async fn run(
             Some(WatchEvent::Resync) => Concerned::All,
         };
         // Before the topics are looked for: one that is not there yet reads them anew once it is.
-        changes.note();
+        on_change();
         if telling.is_terminated() {
             telling = tell_all(concerned, &topics, &*source, &clock).boxed().fuse();
         } else if untold.len() < UNTOLD_MAX {

@@ -8,6 +8,7 @@
 mod append_queue;
 mod backlog;
 mod closing;
+mod compat;
 mod config;
 mod deleting;
 mod error;

@@ -11,7 +11,6 @@ use super::info::Record;
 use super::info_store::InfoStore;
 use super::ledger_list::LedgerState;
 use super::shell::ManagedLedger;
-use super::stored::StoredLedgers;
 
 /// Tries to take over. Owners that do so at the same time make each other start again; more failures in a row
 /// mean that something else is wrong.
@@ -42,17 +41,8 @@ impl Conditions {
 /// The record of a managed ledger as read, if there was one, and an id for its next ledger.
 #[derive(Debug)]
 pub struct Found {
-    record: Option<Value>,
+    pub(super) record: Option<Value>,
     id: Option<LedgerId>,
-}
-
-impl Found {
-    /// Whether the last owner came to close it; true if there was none.
-    pub fn was_closed(&self, name: &str) -> bool {
-        let closed =
-            |record: &Value| StoredLedgers::decode(name, &record.bytes).map(|found| found.is_closed());
-        self.record.as_ref().is_none_or(|record| closed(record).unwrap_or(false))
-    }
 }
 
 impl ManagedLedger {

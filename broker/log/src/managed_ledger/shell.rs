@@ -280,7 +280,7 @@ impl ManagedLedger {
         }
     }
 
-    fn create_ledger(&mut self) {
+    pub(super) fn create_ledger(&mut self) {
         if self.creating.is_none() && self.failed.is_none() {
             let (client, options) = (self.env.ledgers.clone(), self.config.ledger_options(&self.name, None));
             self.creating = Some(async move { client.create(options).await }.boxed());

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Property of the records.
-pub(super) const ENTRY_FILTERS: &str = "entryFilters";
+pub(crate) const ENTRY_FILTERS: &str = "entryFilters";
 
 /// The filter whose arguments are the properties of each subscription; see the topic's `filter` module.
 const BY_PROPERTIES: &str = "properties";
@@ -15,7 +15,7 @@ fn names(value: &Value) -> Option<Vec<&str>> {
 }
 
 /// May it be stored?
-pub(super) fn are_entry_filters(value: &Value) -> bool {
+pub(crate) fn are_entry_filters(value: &Value) -> bool {
     names(value).is_some_and(|names| names.iter().all(|name| *name == BY_PROPERTIES))
 }
 

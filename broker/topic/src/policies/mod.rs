@@ -7,7 +7,7 @@ mod auto_scale;
 mod ceilings;
 pub mod cleanup;
 mod dead_letter;
-mod entry_filters;
+pub(crate) mod entry_filters;
 mod grants;
 mod kind;
 mod rate;

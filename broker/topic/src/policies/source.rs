@@ -21,6 +21,10 @@ pub enum PolicyError {
 pub trait PolicySource: Send + Sync + 'static {
     /// Reads the policies. On an error the caller must not act as if none were set.
     fn of(&self, topic: &TopicName) -> BoxFuture<'static, Result<TopicPolicies, PolicyError>>;
+
+    /// Reports that policies may have changed. Only the deprecated `policies::follow` calls it.
+    #[deprecated(note = "use `namespace::PolicyChanges`")]
+    fn changed(&self) {}
 }
 
 /// The same for every topic; for tests and for topics outside of any namespace.

@@ -48,7 +48,7 @@ impl Cut {
 
 /// Reads and changes boundaries. What was read is remembered until [`Boundaries::forget`] is called.
 pub struct Boundaries {
-    metadata: SharedMetadata,
+    pub(in crate::namespace) metadata: SharedMetadata,
     remembered: Mutex<Remembered>,
 }
 
@@ -112,18 +112,6 @@ impl Boundaries {
         Err(StoreError::Contended(format!("the bundles of namespace {namespace}")))
     }
 
-    /// For a namespace that is made anew: the record of an earlier one of that name, which older brokers leave behind, gets the
-    /// new boundaries.
-    pub async fn reset(&self, namespace: &NamespaceName, bundles: &Bundles) -> Result<(), StoreError> {
-        let key = layout::local_policies(namespace);
-        self.forget(namespace);
-        if self.metadata.get(&key).await?.is_some() {
-            let record = LocalPolicies { bundles: bundles.clone(), ..LocalPolicies::default() };
-            self.metadata.put(&key, json(&key, &record)?, Expect::Any).await?;
-        }
-        Ok(())
-    }
-
     /// The write that replaces `cut`, if it has not changed meanwhile.
     pub(super) fn change(
         &self,
@@ -138,7 +126,7 @@ impl Boundaries {
     }
 
     /// Has it read again. Called for every change of the record that the watch tells.
-    pub(super) fn forget(&self, namespace: &NamespaceName) {
+    pub(in crate::namespace) fn forget(&self, namespace: &NamespaceName) {
         let mut remembered = self.remembered();
         remembered.forgotten += 1;
         remembered.cuts.remove(namespace);

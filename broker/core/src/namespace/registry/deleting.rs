@@ -43,18 +43,6 @@ impl TopicRegistry {
         Ok(left.await)
     }
 
-    /// Does the same if the topic's policies say that it is inactive, and returns `None` otherwise. `before` is how long it
-    /// had been unused when it was loaded.
-    pub async fn delete_inactive<T>(
-        self: &Arc<Self>,
-        topic: &TopicName,
-        before: Duration,
-        left: impl Future<Output = T>,
-    ) -> Result<Option<T>, LoadError> {
-        let mut deleting = self.begin_deletion(topic).await?;
-        Ok(if deleting.delete_if_inactive(before, None).await? { Some(left.await) } else { None })
-    }
-
     /// Waits for other deletions of the topic, and loads it if it is stored. The checks for ordinary use do not apply: a
     /// partition must be deleted even if no record counts it.
     pub(crate) async fn begin_deletion<'a>(
