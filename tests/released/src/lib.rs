@@ -9,6 +9,10 @@
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
 mod release_0b170d4;
+#[cfg(not(test))]
+#[rustfmt::skip]
+#[allow(warnings, clippy::all, reason = "generated")]
+mod release_ec3e3f6;
 #[cfg(test)]
 mod tests;
 
