@@ -11,8 +11,13 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::{batch, entry};
+use prost::Message;
 
 use super::notes::{self, ORIGIN_MESSAGE_ID, REAL_SUBSCRIPTION, REAL_TOPIC, REASON, SCHEMA_VERSION};
+
+/// The limit for the bytes that are repeated in all messages of one batch: the notes in a dead letter, or the batch's metadata in a
+/// replay. Without it a small batch of many messages could grow to gigabytes.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
 
 /// Where a dead letter comes from.
 pub(super) struct Origin<'a> {
@@ -52,6 +57,7 @@ pub(super) fn letter(
         let left =
             messages.into_iter().enumerate().filter(|(index, _)| left(*index)).map(|(_, message)| message);
         let mut left: Vec<_> = left.filter(|(single, _)| !single.compacted_out()).collect();
+        check_repeated(notes.iter().map(|(key, value)| key.len() + value.len()).sum(), left.len())?;
         left.iter_mut().for_each(|(single, _)| note(&mut single.properties, &notes));
         return closed_batch(metadata, &left).ok_or_else(|| "its batch could not be made anew".into());
     }
@@ -71,6 +77,7 @@ pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String>
         let topic = take_origin(&mut metadata);
         return Ok(topic.map(|topic| vec![(topic, entry::build(&metadata, &payload))]));
     };
+    check_repeated(metadata.encoded_len(), messages.len())?;
     Ok(messages
         .into_iter()
         .map(|(single, payload)| {
@@ -78,6 +85,15 @@ pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String>
             Some((take_origin(&mut metadata)?, entry::build(&metadata, &payload)))
         })
         .collect())
+}
+
+fn check_repeated(bytes: usize, messages: usize) -> Result<(), String> {
+    if bytes.saturating_mul(messages) > REPEATED_BYTES_MAX {
+        return Err(format!(
+            "{bytes} bytes of metadata for each of {messages} messages exceed {REPEATED_BYTES_MAX} bytes"
+        ));
+    }
+    Ok(())
 }
 
 fn fresh(metadata: &mut MessageMetadata, now_ms: u64) {
@@ -217,6 +233,16 @@ mod tests {
         let (metadata, payload) = open(&dead).expect("an entry");
         assert_eq!((metadata.num_messages_in_batch, &payload[..]), (Some(2), b"???".as_slice()));
         assert_eq!(metadata.properties, notes());
+    }
+
+    #[test]
+    fn a_long_name_is_not_repeated_for_each_message_without_bound() {
+        let long = "n".repeat(100_000);
+        let metadata = MessageMetadata { producer_name: long.clone(), ..MessageMetadata::default() };
+        let stored = closed_batch(metadata, &vec![single("a"); 200]).expect("a batch");
+        assert!(letter(&stored, &[], &Origin { subscription: &long, ..origin() }, 1).is_err());
+        let dead = letter(&stored, &[], &origin(), 1).expect("a letter");
+        assert!(returned(&dead, 1).is_err());
     }
 
     #[test]
