@@ -24,8 +24,8 @@ use magnetar_common::net::Link;
 use super::error::{AdminError, AdminResult};
 use super::redirect::Redirect;
 
-/// For the head of another broker's answer: longer than any call of the admin REST takes there.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for the head of another broker's answer. It is longer than any admin call takes there.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A page's script says so with this header: a browser would not let it follow to another origin.
 const FROM_A_SCRIPT: &str = "x-requested-with";
@@ -107,7 +107,7 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String
     for _ in 0..REDIRECTS_MAX {
         let call = tokio::select! {
             answer = call(service, &head, body.clone(), &to) => answer,
-            () = service.clock.sleep(PATIENCE) => Err(io::ErrorKind::TimedOut.into()),
+            () = service.clock.sleep(ANSWER_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         };
         let answer = call.map_err(|error| {
             let broker = to.split('/').nth(2).unwrap_or_default();
@@ -130,7 +130,7 @@ async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &str) -> i
     if let Some(headers) = request.headers_mut() {
         *headers = end_to_end(&head.headers);
     }
-    let request = request.body(Body::from(body)).map_err(io::Error::other)?;
+    let request = request.body(body).map_err(io::Error::other)?;
     let (mut head, body) = service.peers.send(to, head.extensions.get(), request).await?.into_parts();
     head.headers = end_to_end(&head.headers);
     Ok(Response::from_parts(head, Body::new(body)))

@@ -114,11 +114,7 @@ impl BrokerService {
         let tls_required = config.tls.as_ref().is_some_and(|tls| tls.required);
         BrokerService {
             access: Access::new(authenticator, tls_required, (*policies).clone()),
-            peers: peers::PeerClient {
-                environment: environment.clone(),
-                tls: peer_tls.map(Arc::new),
-                credentials: config.peer_credentials.clone(),
-            },
+            peers: peers::PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
             listings: Default::default(),
             searches: Default::default(),
             census: Default::default(),

@@ -1,31 +1,48 @@
-//! The other brokers of the cluster, called at their HTTP ports: for what only the owner of a topic or of a bundle can do.
+//! Calls to the HTTP ports of the cluster's other brokers, for operations that only the owner of a topic or a bundle can do.
 
+mod connector;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use axum::http::{Method, Request, Response, Uri, header};
+use axum::http::{Method, Request, Response, StatusCode, Uri, header};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper_util::client::legacy::connect::capture_connection;
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use magnetar_common::Environment;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::identity::CredentialsFrom;
+use magnetar_common::net::Stream;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
 use serde::de::DeserializeOwned;
 
+use self::connector::Connector;
 use super::BrokerService;
 use crate::access::Caller;
 use crate::balance::BrokerRecord;
 use crate::namespace::{Asked, HandOver, Located, Owner, Peers, StoreError};
 
-/// For one call: unloading a bundle takes seconds when its bookies are slow.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An idle connection is closed after this time, which is shorter than the idle timeouts of common firewalls and proxies.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of idle connections to one broker. It covers a call that fans out to the partitions of a topic.
+const IDLE_CONNECTIONS_MAX: usize = 16;
+
+pub(crate) const TLS_MISMATCH: &str =
+    "one of the two brokers uses no TLS: give all a --tls-cert, then --tls-ca";
 
 /// Statistics of a topic with many clients.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -63,59 +80,96 @@ impl PeerAnswer {
 /// The header by which a proxy, or a broker that passes a call on, names whose call it is.
 pub const ORIGINAL_PRINCIPAL: &str = "x-original-principal";
 
-/// Calls other brokers with this one's own credentials. Cheap to clone.
+/// Calls other brokers with this one's own credentials. Clones share the pool of connections.
 #[derive(Clone)]
 pub struct PeerClient {
     pub(crate) environment: Environment,
-    /// Set: nothing is sent without TLS.
-    pub(crate) tls: Option<Arc<TlsClient>>,
     pub(crate) credentials: CredentialsFrom,
+    connector: Connector,
+    pool: Client<Connector, Body>,
 }
 
 impl PeerClient {
+    /// With `tls`, nothing is sent without TLS.
+    pub(crate) fn new(
+        environment: Environment,
+        tls: Option<TlsClient>,
+        credentials: CredentialsFrom,
+    ) -> Self {
+        let connector = Connector { network: Arc::clone(&environment.network), tls: tls.map(Arc::new) };
+        // The pool repeats a request only if none of it was written, which is safe for every method.
+        let pool = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .http1_preserve_header_case(true)
+            .build(connector.clone());
+        PeerClient { environment, credentials, connector, pool }
+    }
+
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.connector.tls.is_some()
+    }
+
+    /// Opens a connection outside the pool to a broker's `host:port`, with TLS if this broker uses it.
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
+        self.connector.open(address).await
+    }
+
     /// Where a path of a broker is called. `path` is absolute and encoded as it is to stand in the request.
     pub fn url(&self, broker: &Owner, path: &str) -> String {
-        let base = self.tls.as_ref().and(broker.http_url_tls.as_ref()).unwrap_or(&broker.http_url);
+        let base = broker.http_url_tls.as_ref().filter(|_| self.uses_tls()).unwrap_or(&broker.http_url);
         format!("{}{path}", base.trim_end_matches('/'))
     }
 
-    /// Sends a request, with no more rights than `caller` has if there is one. The answer's body comes as it is read.
+    /// Sends a request, with no more permissions than `caller` has if there is one. The answer's body is streamed.
+    ///
+    /// A pooled connection can turn out to be closed after the request was written. A GET or HEAD is then sent once more. Any other
+    /// request fails, because the other broker may have carried it out.
     pub async fn send(
         &self,
         url: &str,
         caller: Option<&Caller>,
-        mut request: Request<Body>,
+        mut request: Request<Bytes>,
     ) -> io::Result<Response<Incoming>> {
         let url: Uri = url.parse().map_err(io::Error::other)?;
         let broker = url.authority().ok_or(io::ErrorKind::InvalidInput)?.as_str();
-        if self.tls.is_some() != (url.scheme_str() == Some("https")) {
-            return Err(io::Error::other(
-                "one of the two brokers uses no TLS: give all a --tls-cert, then --tls-ca",
-            ));
+        if self.uses_tls() != (url.scheme_str() == Some("https")) {
+            return Err(io::Error::other(TLS_MISMATCH));
         }
-        *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
         let headers = request.headers_mut();
         headers.insert(header::HOST, broker.parse().map_err(io::Error::other)?);
-        // One small file, and calls to brokers are rare: not worth a thread.
+        // The credentials are one small file, so reading them is not worth a thread.
         if let Some(own) = self.credentials.read().map_err(io::Error::other)?.header() {
             headers.insert(header::AUTHORIZATION, own);
         }
         if let Some(role) = caller.and_then(Caller::principal) {
             headers.insert(ORIGINAL_PRINCIPAL, role.parse().map_err(io::Error::other)?);
         }
-        let mut stream = self.environment.network.connect(broker).await?;
-        if let Some(tls) = &self.tls {
-            stream = tls.connect(stream, broker).await?;
-        }
-        let stream = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
-        let client = http1::Builder::new().preserve_header_case(true).handshake(stream).await;
-        let (mut sender, connection) = client.map_err(io::Error::other)?;
-        // Ends with the answer, or when its receiver is dropped.
-        tokio::spawn(connection);
-        sender.send_request(request).await.map_err(io::Error::other)
+        *request.uri_mut() = url;
+        let repeat = matches!(*request.method(), Method::GET | Method::HEAD).then(|| request.clone());
+        let answer = match (self.send_once(request).await, repeat) {
+            (Err(error), Some(request)) if !error.is_connect() => self.send_once(request).await,
+            (answer, _) => answer,
+        };
+        // The pool's own message names only the step that failed.
+        answer.map_err(|error| io::Error::other(error.source().unwrap_or(&error).to_string()))
     }
 
-    /// Makes one call, and never repeats it.
+    async fn send_once(&self, request: Request<Bytes>) -> Result<Response<Incoming>, legacy::Error> {
+        let mut request = request.map(Body::from);
+        let connection = capture_connection(&mut request);
+        let answer = self.pool.request(request).await?;
+        // A client certificate belongs to the connection. Only a new connection presents a renewed one.
+        if answer.status() == StatusCode::UNAUTHORIZED
+            && let Some(connected) = &*connection.connection_metadata()
+        {
+            connected.poison();
+        }
+        Ok(answer)
+    }
+
+    /// Makes one call. Only a GET or HEAD is ever repeated.
     pub async fn call(
         &self,
         broker: &Owner,
@@ -134,7 +188,7 @@ impl PeerClient {
         body: Bytes,
     ) -> io::Result<PeerAnswer> {
         let request = Request::builder().method(method).header(header::CONTENT_TYPE, "application/json");
-        let request = request.body(Body::from(body)).map_err(io::Error::other)?;
+        let request = request.body(body).map_err(io::Error::other)?;
         let exchange = async {
             let answer = self.send(url, caller, request).await?;
             let (status, location) = (answer.status().as_u16(), redirected(&answer));
@@ -144,7 +198,7 @@ impl PeerClient {
         };
         tokio::select! {
             answer = exchange => answer,
-            () = self.environment.clock.sleep(PATIENCE) => Err(io::ErrorKind::TimedOut.into()),
+            () = self.environment.clock.sleep(CALL_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 }
