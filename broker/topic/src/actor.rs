@@ -16,7 +16,7 @@ use super::event::Event;
 use super::gauges::Meter;
 use super::mailbox::{Mailbox, Message};
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
-use super::request::{AddProducer, Name, ProducerReady, SeekTarget, Subscribe};
+use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subscribe};
 use super::subscription::{Context, Stored, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{Rooms, Upkeep};
@@ -124,9 +124,9 @@ impl Topic {
             Message::Writable(connection) => self.subscriptions.on_writable(connection),
             // The caller may be gone by now. What waits is boxed: in this task it would take room for
             // the largest of these requests as long as the topic is in memory.
-            Message::AddProducer(request, asked) => {
+            Message::AddProducer(request, origin, asked) => {
                 self.upkeep.note_use();
-                asked.answer(Box::pin(self.add_producer(*request)).await)
+                asked.answer(Box::pin(self.add_producer(*request, origin)).await)
             }
             Message::CloseProducer(key, reply) => {
                 self.publishing.close_producer(key, reply, &mut self.base);
@@ -255,14 +255,18 @@ impl Topic {
         subscriptions.dispatch_due(&cx);
     }
 
-    async fn add_producer(&mut self, mut request: AddProducer) -> Result<ProducerReady, TopicError> {
+    async fn add_producer(
+        &mut self,
+        mut request: AddProducer,
+        origin: Origin,
+    ) -> Result<ProducerReady, TopicError> {
         if self.base.terminated {
             return Err(TopicError::Terminated);
         }
         if let Some(breach) = self.upkeep.breach() {
             return Err(breach);
         }
-        self.publishing.check_policies(&request, &self.base)?;
+        self.publishing.check_policies(&request, origin, &self.base)?;
         if let Some(name) = request.initial_subscription.take().filter(|name| !name.is_empty()) {
             self.subscriptions.ensure_earliest(&name, &mut self.base).await?;
         }
@@ -272,7 +276,7 @@ impl Topic {
             self.finish_appends().await;
         }
         self.publishing.settle_deduplication(&mut self.base).await?;
-        self.publishing.add_producer(request, &mut self.base).await
+        self.publishing.add_producer(request, origin, &mut self.base).await
     }
 
     async fn subscribe(&mut self, request: Subscribe) -> Result<(), TopicError> {

@@ -18,7 +18,7 @@ use super::error::TopicError;
 use super::gauges::{Gauges, Label};
 use super::mailbox::{LetIn, Message, Reply, Request, Sender};
 use super::request::{
-    Acks, AddProducer, CloseReason, ConsumerKey, ProducerKey, ProducerReady, Publish, Subscribe,
+    Acks, AddProducer, CloseReason, ConsumerKey, Origin, ProducerKey, ProducerReady, Publish, Subscribe,
 };
 use super::subscription::AckWaiter;
 use crate::policies::TopicPolicies;
@@ -129,10 +129,19 @@ impl Handle {
         self.run(move |topic| ready(request(topic)).boxed()).await
     }
 
-    /// Registers a producer. Durable before it returns where it changes the topic epoch.
-    pub async fn add_producer(&self, mut request: AddProducer) -> Result<ProducerReady, TopicError> {
+    /// Registers a user's producer. A change of the topic epoch is durable before this returns.
+    pub async fn add_producer(&self, request: AddProducer) -> Result<ProducerReady, TopicError> {
+        self.add_producer_of(Origin::User, request).await
+    }
+
+    /// Does the same as [`Self::add_producer`] for a producer of any origin.
+    pub async fn add_producer_of(
+        &self,
+        origin: Origin,
+        mut request: AddProducer,
+    ) -> Result<ProducerReady, TopicError> {
         let welcome = std::mem::take(&mut request.welcome);
-        self.ask(|reply| Message::AddProducer(Box::new(request), LetIn { welcome, reply })).await
+        self.ask(|reply| Message::AddProducer(Box::new(request), origin, LetIn { welcome, reply })).await
     }
 
     /// Appends an entry. The receipt goes to the producer's client once the entry is durable, in order of the calls.

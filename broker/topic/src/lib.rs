@@ -62,12 +62,12 @@ pub use handle::Handle;
 pub use in_process::{InProcess, Told, client_over_channel};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
-pub use publishing::{PUBLISH_COST_BYTES, ProducerNames};
+pub use publishing::{ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::ResourceGroups;
 pub use request::{
     AccessMode, Acked, Acks, AddProducer, CloseReason, ConsumerKey, InitialPosition, KeySharedPolicy,
-    LastMessageId, PeekedEntry, ProducerKey, ProducerReady, Publish, SeekTarget, StartPosition, Subscribe,
-    SubscriptionType, Welcome,
+    LastMessageId, Origin, PeekedEntry, ProducerKey, ProducerReady, Publish, SeekTarget, StartPosition,
+    Subscribe, SubscriptionType, Welcome,
 };
 pub use stats::{
     CompactionStats, ConsumerStats, CursorInternalStats, IndexStats, InternalStats, LedgerInternalStats,

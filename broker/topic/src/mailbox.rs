@@ -13,7 +13,8 @@ use super::client::ConnectionId;
 use super::departed::Departed;
 use super::error::TopicError;
 use super::request::{
-    Acks, AddProducer, CloseReason, ConsumerKey, ProducerKey, ProducerReady, Publish, Subscribe, Welcome,
+    Acks, AddProducer, CloseReason, ConsumerKey, Origin, ProducerKey, ProducerReady, Publish, Subscribe,
+    Welcome,
 };
 use super::subscription::AckWaiter;
 use crate::policies::TopicPolicies;
@@ -43,7 +44,7 @@ pub(crate) enum Message {
     Redeliver(ConsumerKey, Vec<Position>, Option<u64>),
     ConnectionClosed(ConnectionId),
     Writable(ConnectionId),
-    AddProducer(Box<AddProducer>, LetIn<ProducerReady>),
+    AddProducer(Box<AddProducer>, Origin, LetIn<ProducerReady>),
     CloseProducer(ProducerKey, Reply<()>),
     Subscribe(Box<Subscribe>, LetIn<()>),
     CloseConsumer(ConsumerKey, Reply<()>),

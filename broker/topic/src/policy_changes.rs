@@ -35,6 +35,7 @@ impl Topic {
         }
         self.subscriptions.set_policies(&self.base, other_dead_letters);
         self.upkeep.on_policies(&self.base);
+        self.publishing.close_unencrypted_producers(&self.base.policies);
         self.publishing.retry_deferred(&mut self.base);
     }
 

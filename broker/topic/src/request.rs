@@ -72,6 +72,15 @@ impl<T> Default for Welcome<T> {
     }
 }
 
+/// The author of a producer's entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// The entries are users' messages, or copies of them such as dead letters. All policies apply.
+    User,
+    /// The entries are the broker's own records, which it must be able to read. The encryption policy does not apply.
+    Broker,
+}
+
 /// A producer that wants to publish.
 pub struct AddProducer {
     pub key: ProducerKey,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_message::{Format, conversion};
-use magnetar_broker_topic::{AddProducer, InProcess, ProducerKey, Publish, Read, TopicError};
+use magnetar_broker_topic::{AddProducer, InProcess, Origin, ProducerKey, Publish, Read, TopicError};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
@@ -288,9 +288,7 @@ async fn run(
     let key = ProducerKey { connection: log.client().connection(), producer_id: 0 };
     // Indexed first, and read once this is its producer.
     log.topic().index().await?;
-    log.topic()
-        .add_producer(AddProducer { encrypted: true, ..AddProducer::shared(key, log.client()) })
-        .await?;
+    log.topic().add_producer_of(Origin::Broker, AddProducer::shared(key, log.client())).await?;
     let mut table = load(&log, &clock).await?;
     loaded.give();
     let budget = ByteBudget::new(UNSTORED_BYTES_MAX);

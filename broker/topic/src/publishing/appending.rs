@@ -14,6 +14,7 @@ use magnetar_proto::kafka::batch::Header;
 use magnetar_proto::pulsar::message::{Summary, summarize_entry};
 
 use super::Publishing;
+use super::encryption::Encryption;
 use super::identity::Identity;
 use super::interruption::Interruption;
 use super::sequences::{Sending, Verdict};
@@ -148,7 +149,7 @@ impl Publishing {
         if (sent == Sent::Now && producer.closing.is_some()) || producer.interruption.is_some() {
             return;
         }
-        let Checked { summary, batch, repeats } = match check(&publish, base) {
+        let Checked { summary, batch, repeats } = match check(&publish, producer.encryption, base) {
             Ok(checked) => checked,
             // The producer of a sealed segment keeps it, until it closes or is sent away.
             Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
@@ -334,11 +335,12 @@ struct Checked {
 }
 
 /// Whether it may be published.
-fn check(publish: &Publish, base: &Base) -> Result<Checked, TopicError> {
+fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Checked, TopicError> {
     if base.terminated {
         return Err(TopicError::Terminated);
     }
     if publish.format == Format::Kafka {
+        encryption.check_entry(false, &base.policies)?;
         let index =
             base.index.as_ref().ok_or_else(|| TopicError::NotReady("the topic has no index".into()))?;
         let header = Header::read(&publish.headers_and_payload)
@@ -355,6 +357,7 @@ fn check(publish: &Publish, base: &Base) -> Result<Checked, TopicError> {
     }
     let summary = summarize_entry(&publish.headers_and_payload);
     let summary = summary.map_err(|error| TopicError::Invalid(error.to_string()))?;
+    encryption.check_entry(summary.is_encrypted, &base.policies)?;
     let size = publish.headers_and_payload.len();
     // Clients cut larger messages by the limit of the connection.
     if !publish.is_chunk && base.policies.message_bytes_max.is_some_and(|max| size > max) {

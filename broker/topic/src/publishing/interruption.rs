@@ -1,4 +1,4 @@
-//! Disconnects a producer of a deduplicated topic after one of its messages was refused.
+//! Disconnects a producer of a deduplicated topic after one of its messages was refused, or a producer that a policy forbids.
 //!
 //! Clients have many messages in flight, and may resend a refused one. If a later message were stored first, the resent one would
 //! count as a duplicate. So nothing behind it is stored, and the client reconnects and resends what it still has, in order.
@@ -18,6 +18,8 @@ pub(super) enum Interruption {
     Refused { sequence_id: u64, error: TopicError },
     /// The protocol handler refused a message, and has sent the error.
     Reported,
+    /// A new policy does not allow the producer. Its client learns the reason when it reconnects.
+    Forbidden,
 }
 
 impl Handle {

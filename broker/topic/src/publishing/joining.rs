@@ -5,10 +5,11 @@ use std::sync::Arc;
 use magnetar_broker_log::managed_ledger::{ManagedLedger, TOPIC_EPOCH_PROPERTY};
 
 use super::Publishing;
+use super::encryption::{Encryption, encryption_required};
 use super::producers::{Admission, Producer};
 use crate::base::Base;
 use crate::error::TopicError;
-use crate::request::{AddProducer, ProducerReady};
+use crate::request::{AddProducer, Origin, ProducerReady};
 
 /// The topic's epoch as earlier owners left it.
 pub(super) fn stored_epoch(ml: &ManagedLedger) -> Option<u64> {
@@ -16,10 +17,14 @@ pub(super) fn stored_epoch(ml: &ManagedLedger) -> Option<u64> {
 }
 
 impl Publishing {
-    pub(crate) fn check_policies(&self, request: &AddProducer, base: &Base) -> Result<(), TopicError> {
-        if base.policies.encryption_required && !request.encrypted {
-            let text = "the topic takes encrypted messages only; give the producer an encryption key";
-            return Err(TopicError::NotAllowed(text.into()));
+    pub(crate) fn check_policies(
+        &self,
+        request: &AddProducer,
+        origin: Origin,
+        base: &Base,
+    ) -> Result<(), TopicError> {
+        if base.policies.encryption_required && Encryption::of(request, origin) == Encryption::Absent {
+            return Err(encryption_required());
         }
         let full = base.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
         if full && self.producers.get(request.key).is_none() {
@@ -32,13 +37,14 @@ impl Publishing {
     pub(crate) async fn add_producer(
         &mut self,
         mut request: AddProducer,
+        origin: Origin,
         base: &mut Base,
     ) -> Result<ProducerReady, TopicError> {
         let name = match request.name.take().filter(|name| !name.is_empty()) {
             Some(given) => given,
             None => base.env.names.next(),
         };
-        let producer = Producer::new(request, name, base.now(), base.now_ms());
+        let producer = Producer::new(request, origin, name, base.now(), base.now_ms());
         let admission = self.producers.admit(&producer);
         // Its older self may have been what others waited for.
         self.producer_left = true;

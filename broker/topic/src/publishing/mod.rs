@@ -2,6 +2,7 @@
 
 mod appending;
 mod deduplication;
+mod encryption;
 mod gaps;
 mod identity;
 mod interruption;
@@ -19,6 +20,7 @@ use serde_json::json;
 use appending::InFlight;
 pub use appending::PUBLISH_COST_BYTES;
 pub(super) use deduplication::{CURSOR as DEDUPLICATION_CURSOR, Deduplication};
+pub use encryption::ENCRYPTION_REQUIRED;
 pub use names::ProducerNames;
 use producers::{Producer, Producers};
 

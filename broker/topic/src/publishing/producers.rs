@@ -7,6 +7,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use magnetar_broker_log::managed_ledger::ManagedLedger;
 
+use super::encryption::Encryption;
 use super::interruption::Interruption;
 use super::joining::stored_epoch;
 use super::progress::ClientTraits;
@@ -15,7 +16,7 @@ use crate::departed::Leaving;
 use crate::error::{Holder, TopicError};
 use crate::mailbox::Reply;
 use crate::rates::Counter;
-use crate::request::{AccessMode, AddProducer, Name, ProducerKey};
+use crate::request::{AccessMode, AddProducer, Name, Origin, ProducerKey};
 
 /// Producers of a topic (`maxProducersPerTopic` is a policy; this is what memory stands).
 const PRODUCERS_MAX: usize = 100_000;
@@ -27,6 +28,7 @@ pub(super) struct Producer {
     pub traits: ClientTraits,
     pub user_provided_name: bool,
     pub access_mode: AccessMode,
+    pub encryption: Encryption,
     pub topic_epoch: Option<u64>,
     pub schema_version: Bytes,
     pub client: Arc<dyn Client>,
@@ -73,10 +75,17 @@ pub(super) struct Producers {
 }
 
 impl Producer {
-    pub(super) fn new(request: AddProducer, name: String, now: std::time::Duration, now_ms: u64) -> Self {
+    pub(super) fn new(
+        request: AddProducer,
+        origin: Origin,
+        name: String,
+        now: std::time::Duration,
+        now_ms: u64,
+    ) -> Self {
         let is_go = ["Pulsar-Go", "Pulsar Go"].iter().any(|name| request.client.version().starts_with(name));
         Producer {
             traits: ClientTraits { is_reconnected: request.epoch > 0, reorders: is_go },
+            encryption: Encryption::of(&request, origin),
             key: request.key,
             name: Arc::from(name),
             epoch: request.epoch,
@@ -210,9 +219,17 @@ impl Producers {
 
     /// Ends the wait for exclusive access: nothing else would ever answer those requests.
     pub(super) fn refuse_waiting(&mut self, error: &TopicError) {
-        for waiting in self.waiting.drain(..) {
-            waiting.client.admit(waiting.request_id(), Err(error.clone()));
-        }
+        self.refuse_waiting_if(|_| true, error);
+    }
+
+    pub(super) fn refuse_waiting_if(&mut self, is_refused: impl Fn(&Producer) -> bool, error: &TopicError) {
+        self.waiting.retain(|waiting| {
+            let is_refused = is_refused(waiting);
+            if is_refused {
+                waiting.client.admit(waiting.request_id(), Err(error.clone()));
+            }
+            !is_refused
+        });
     }
 
     pub(super) fn get(&self, key: ProducerKey) -> Option<&Producer> {

@@ -7,6 +7,7 @@ mod counters;
 mod cursors;
 mod dead_letters;
 mod deduplication;
+mod encryption;
 mod filters;
 mod inactivity;
 mod lifecycle;
