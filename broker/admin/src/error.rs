@@ -4,6 +4,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use magnetar_broker_core::access::Denied;
+use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_core::service::peers::{PeerAnswer, Unreachable};
@@ -193,6 +194,23 @@ impl From<LoadError> for AdminError {
                 return Self::new(StatusCode::METHOD_NOT_ALLOWED, reason);
             }
             LoadError::ShuttingDown | LoadError::NotServed(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<ClientError> for AdminError {
+    fn from(error: ClientError) -> Self {
+        let status = match error {
+            ClientError::Load(error) => return error.into(),
+            ClientError::Store(error) => return error.into(),
+            ClientError::Topic(TopicError::NotAllowed(_)) | ClientError::TooLarge { .. } => {
+                StatusCode::PRECONDITION_FAILED
+            }
+            ClientError::Topic(error) => return error.into(),
+            ClientError::SchemaRequired | ClientError::UnknownSchema => StatusCode::CONFLICT,
+            ClientError::Unreachable { .. } => StatusCode::BAD_GATEWAY,
+            ClientError::Detached | ClientError::Timeout(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
     }

@@ -12,12 +12,16 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use magnetar_broker_core::client::{ClientError, Consumer, ConsumerOptions, Producer, ProducerEvent};
 use magnetar_broker_core::namespace::heartbeat_of;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_message::Format;
+use magnetar_broker_topic::{Handle, InitialPosition, SubscriptionType};
 use magnetar_common::bookies::Bookies;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::{api, entry};
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use super::error::{AdminError, AdminResult};
 use super::routes::Need::Metrics;
@@ -121,26 +125,56 @@ fn topic(service: &BrokerService) -> Result<TopicName, String> {
     heartbeat_of(id).ok_or_else(|| format!("the address {id} cannot be part of a topic's name"))
 }
 
-async fn store_and_read(service: &BrokerService) -> Result<(), String> {
+async fn store_and_read(service: &Arc<BrokerService>) -> Result<(), String> {
     let topic = topic(service)?;
     let message = message(service);
     let mut reason = String::new();
     for _ in 0..TRIES {
         let handle = service.topics.heartbeat(&topic).await.map_err(|error| error.to_string())?;
-        match service.store_here(&topic, message.clone(), None).await {
-            Ok(_) => {
-                let unread = |error| format!("what was stored cannot be read: {error}");
-                let last = handle.last_position().await.map_err(unread)?;
-                let last = last.ok_or("what was stored is not there")?;
-                let found = handle.read(last).await.map_err(unread)?;
-                let same = found.is_some_and(|found| found.headers_and_payload == message);
-                return if same { Ok(()) } else { Err("what was stored is not what is read".into()) };
-            }
-            Err(error) if handle.is_closed() => reason = error,
-            Err(error) => return Err(error),
+        match round_trip(service, &topic, &handle, message.clone()).await {
+            Ok(received) if received == message => return Ok(()),
+            Ok(_) => return Err("the test message was delivered with other bytes than were stored".into()),
+            Err(error) if handle.is_closed() => reason = error.to_string(),
+            Err(error) => return Err(error.to_string()),
         }
     }
     Err(reason)
+}
+
+/// Publishes the message, and returns what a consumer receives at its position.
+async fn round_trip(
+    service: &Arc<BrokerService>,
+    name: &TopicName,
+    topic: &Handle,
+    message: Bytes,
+) -> Result<Bytes, ClientError> {
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let budget = service.budget_for(topic);
+    let mut producer =
+        Producer::internal(topic.clone(), service.new_client_id(), Format::Pulsar, budget, sender).await?;
+    // A new name for each check keeps the brokers' subscribe rate from refusing it.
+    let reader = format!("health-{:016x}", service.random.next_u64());
+    let options = ConsumerOptions {
+        subscription: reader.clone(),
+        consumer_name: Some(reader),
+        kind: SubscriptionType::Exclusive,
+        initial_position: InitialPosition::Latest,
+        is_durable: false,
+    };
+    let mut consumer = Consumer::subscribe(service, name, options).await?;
+    producer.send(0, message).await;
+    let Some(ProducerEvent::Outcome { result, .. }) = events.recv().await else {
+        return Err(ClientError::Detached);
+    };
+    let stored = result?.position;
+    // The message of a check that was given up can arrive first.
+    loop {
+        consumer.grant(1);
+        let delivery = consumer.receive().await?;
+        if Some(delivery.position) >= stored {
+            return Ok(delivery.bytes);
+        }
+    }
 }
 
 /// Differs from every other one.
@@ -195,7 +229,7 @@ mod tests {
     use futures::future::join_all;
     use magnetar_broker_core::config::BrokerConfig;
     use magnetar_broker_core::namespace::{LoadTopic, Owner, Purpose};
-    use magnetar_broker_topic::{Handle, TopicError};
+    use magnetar_broker_topic::TopicError;
     use magnetar_common::Environment;
     use magnetar_common::clock::{ManualClock, SharedClock};
     use magnetar_common::metadata::MemoryStore;

@@ -1,27 +1,29 @@
 //! `/topics`: publishes messages over HTTP.
 //!
-//! Each is stored before the next one, in order. Values come as text: what cannot be written from text alone (Avro's binary form,
-//! say) is refused and not guessed.
+//! The messages for one partition are stored in order. Values arrive as text, so a type that cannot be written from text alone,
+//! such as Avro's binary form, is refused.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
 use axum::Json;
 use bytes::Bytes;
-use magnetar_broker_core::namespace::{version_bytes, version_of};
+use magnetar_broker_core::client::{BatchWriter, ClientError, EntrySchema, ProducerOptions, Stored};
+use magnetar_broker_core::namespace::version_bytes;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api::schema::Type;
 use magnetar_proto::pulsar::{api, entry};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::{self, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Topic};
 use super::routes::Need::Publish;
 use super::routes::post;
-use super::schemas::{Posted, rule};
+use super::schemas::Posted;
 use super::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
@@ -32,6 +34,15 @@ pub(super) fn routes() -> Routes {
     };
     Routes::new().nest("/topics/persistent", topics()).nest("/topics/non-persistent", topics())
 }
+
+/// The number of messages in one request. A message can take three bytes of the request, and hundreds in memory and in the answer.
+const MESSAGES_MAX: usize = 10_000;
+
+/// The length of `producerName`, which is stored with each message.
+const PRODUCER_NAME_BYTES_MAX: usize = 256;
+
+/// The length of the `errorMsg` of one message. It can repeat the topic's name.
+const REASON_BYTES_MAX: usize = 512;
 
 /// The types that [`encode`] can write.
 const WRITTEN: [Type; 10] = [
@@ -58,7 +69,34 @@ struct Messages {
     /// One that the topic has already, in place of that.
     #[serde(default)]
     schema_version: Option<i64>,
+    #[serde(deserialize_with = "bounded_messages")]
     messages: Vec<Message>,
+}
+
+/// Stops at the first message beyond the limit, so that the others take no memory.
+fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Message>, D::Error> {
+    struct Bounded;
+
+    impl<'de> Visitor<'de> for Bounded {
+        type Value = Vec<Message>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list of messages")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut messages = Vec::new();
+            while let Some(message) = list.next_element()? {
+                if messages.len() == MESSAGES_MAX {
+                    return Err(de::Error::custom(format!("a request has at most {MESSAGES_MAX} messages")));
+                }
+                messages.push(message);
+            }
+            Ok(messages)
+        }
+    }
+
+    deserializer.deserialize_seq(Bounded)
 }
 
 #[derive(Deserialize)]
@@ -80,7 +118,43 @@ struct Message {
     deliver_after_ms: Option<i64>,
 }
 
-async fn to_topic(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Published {
+    message_publish_results: Vec<MessageResult>,
+    schema_version: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct MessageResult {
+    error_code: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error_msg: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_id: Option<String>,
+}
+
+impl MessageResult {
+    fn new(outcome: Result<Stored, ClientError>, partition: Option<u32>) -> Self {
+        match outcome {
+            Ok(stored) => {
+                // Pulsar confirms a duplicate with this id.
+                let position =
+                    stored.position.map_or_else(|| "-1:-1".into(), |position| position.to_string());
+                let message_id = format!("{position}:{}", partition.map_or(-1, i64::from));
+                MessageResult { error_code: 0, error_msg: None, message_id: Some(message_id) }
+            }
+            Err(error) => {
+                let reason = error.to_string();
+                let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
+                MessageResult { error_code: 2, error_msg: Some(reason), message_id: None }
+            }
+        }
+    }
+}
+
+async fn to_topic(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Published>> {
     publish(&service, &topic, None, body.json()?).await
 }
 
@@ -89,31 +163,32 @@ async fn to_partition(
     Topic(topic): Topic,
     Last(partition): Last<u32>,
     body: Body,
-) -> AdminResult<Json<Value>> {
+) -> AdminResult<Json<Published>> {
     publish(&service, &topic, Some(partition), body.json()?).await
 }
 
 async fn publish(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     partition: Option<u32>,
     mut batch: Messages,
-) -> AdminResult<Json<Value>> {
+) -> AdminResult<Json<Published>> {
+    if batch.producer_name.as_ref().is_some_and(|name| name.len() > PRODUCER_NAME_BYTES_MAX) {
+        let reason = format!("producerName has at most {PRODUCER_NAME_BYTES_MAX} bytes");
+        return Err(AdminError::precondition(reason));
+    }
     targets::policies(service, topic.namespace()).await?;
     let partitions = service.topics.partitions_for_use(topic, true).await?;
     if partition.is_some_and(|partition| partition >= partitions) {
         return Err(AdminError::precondition(format!("{topic} has {partitions} partitions")));
     }
-    if service.policies.of(topic).await?.encryption_required {
-        return Err(AdminError::precondition("the topic takes encrypted messages only; use a client"));
-    }
+    service.check_plaintext_allowed(topic).await?;
     let (version, of) = schema(service, topic, &batch).await?;
     let messages = std::mem::take(&mut batch.messages);
-    // All are looked at before the first is stored.
-    let payloads =
-        messages.iter().map(|message| encode(of, &message.payload)).collect::<AdminResult<Vec<_>>>()?;
-    let mut results = Vec::with_capacity(messages.len());
-    for ((number, message), payload) in (0_u32..).zip(messages).zip(payloads) {
+    // All messages are encoded before the first is stored.
+    let mut entries = Vec::with_capacity(messages.len());
+    for (number, message) in (0_u32..).zip(messages) {
+        let payload = encode(of, &message.payload)?;
         let target = match (partition, partitions) {
             (_, 0) => topic.clone(),
             (Some(partition), _) => topic.with_partition(partition),
@@ -122,18 +197,20 @@ async fn publish(
                 topic.with_partition(key.unwrap_or(number) % n)
             }
         };
-        let metadata = metadata(service, &batch, message, version);
-        let stored = service.store_entry(&target, entry::build(&metadata, &payload), None).await;
-        let partition = target.partition().map_or(-1, i64::from);
-        results.push(match stored {
-            Ok(position) => json!({ "messageId": format!("{position}:{partition}"), "errorCode": 0 }),
-            Err(reason) => json!({ "errorCode": 2, "errorMsg": reason }),
-        });
+        entries.push((target, entry::build(&metadata(service, &batch, message, version), &payload)));
     }
-    Ok(Json(json!({ "messagePublishResults": results, "schemaVersion": version.unwrap_or(0) })))
+    let chosen: Vec<_> = entries.iter().map(|(target, _)| target.partition()).collect();
+    let schema = if version.is_some() { EntrySchema::Accepted } else { EntrySchema::Absent };
+    let options = ProducerOptions { schema, client_version: "REST".into(), ..ProducerOptions::default() };
+    let mut writer = BatchWriter::new(service, options);
+    let outcomes = writer.write(entries).await;
+    writer.close().await;
+    let results =
+        outcomes.into_iter().zip(chosen).map(|(outcome, partition)| MessageResult::new(outcome, partition));
+    Ok(Json(Published { message_publish_results: results.collect(), schema_version: version.unwrap_or(0) }))
 }
 
-/// The version that messages carry, and how their text is to be written.
+/// Applies the schema policies. Returns the version that the messages carry, and the type in which their text is written.
 async fn schema(
     service: &BrokerService,
     topic: &TopicName,
@@ -156,26 +233,11 @@ async fn schema(
     if !WRITTEN.contains(&schema.r#type()) {
         return Err(unwritten(schema.r#type()));
     }
-    let rule = rule(service, topic).await?;
-    let unknown = || {
-        AdminError::conflict("this schema is not known, and the namespace does not let clients add schemas")
-    };
-    let version = match rule.auto_update {
-        true => service.schemas.add(topic, &schema, rule.strategy).await?,
-        false => version_of(&service.schemas.all(topic).await?, &schema).ok_or_else(unknown)?,
-    };
-    Ok((Some(version), schema.r#type()))
+    Ok((Some(service.register_schema(topic, &schema).await?), schema.r#type()))
 }
 
 async fn without_schema(service: &BrokerService, topic: &TopicName) -> AdminResult<(Option<u64>, Type)> {
-    if rule(service, topic).await?.enforced
-        && service.schemas.latest(topic).await?.is_some_and(|(_, latest)| !is_of_bytes(&latest.schema))
-    {
-        return Err(AdminError::conflict(
-            "the topic has a schema and its namespace wants producers to have one",
-        ));
-    }
-    Ok((None, Type::None))
+    Ok((service.producer_schema(topic, None).await?, Type::None))
 }
 
 fn encode(of: Type, text: &str) -> AdminResult<Bytes> {
@@ -226,6 +288,15 @@ fn metadata(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_with_too_many_messages_is_refused_while_it_is_parsed() {
+        let parse = |count| {
+            let body = format!(r#"{{"messages": [{}]}}"#, vec!["{}"; count].join(","));
+            serde_json::from_str::<Messages>(&body).map(|batch| batch.messages.len()).ok()
+        };
+        assert_eq!((parse(MESSAGES_MAX), parse(MESSAGES_MAX + 1)), (Some(MESSAGES_MAX), None));
+    }
 
     #[test]
     fn text_is_written_as_the_schema_has_it_or_refused() {

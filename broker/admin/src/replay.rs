@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use bytes::Bytes;
 use magnetar_broker_core::access::{Denied, Permission, Scope};
+use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
 use magnetar_broker_topic::{Acked, Handle, History, Returned, returned};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto::ids::Position;
@@ -121,6 +122,7 @@ struct Replay<'a> {
     subscription: &'a str,
     handle: Handle,
     history: History,
+    writer: BatchWriter,
     done: Replayed,
 }
 
@@ -140,15 +142,18 @@ impl<'a> Replay<'a> {
             )));
         }
         let history = handle.history(Some(subscription)).await?;
-        Ok(Replay { browser, topic, subscription, handle, history, done: Replayed::default() })
+        let options = ProducerOptions { schema: EntrySchema::Accepted, ..ProducerOptions::default() };
+        let writer = BatchWriter::new(&browser.service, options);
+        Ok(Replay { browser, topic, subscription, handle, history, writer, done: Replayed::default() })
     }
 
     async fn run(mut self, change: Option<Change>) -> AdminResult<Replayed> {
-        match change {
-            Some(change) => self.one(change).await?,
-            None => self.all().await?,
-        }
-        Ok(self.done)
+        let replayed = match change {
+            Some(change) => self.one(change).await,
+            None => self.all().await,
+        };
+        self.writer.close().await;
+        replayed.map(|()| self.done)
     }
 
     async fn all(&mut self) -> AdminResult<()> {
@@ -219,8 +224,9 @@ impl<'a> Replay<'a> {
             self.done.left += 1;
             return Ok(());
         };
-        for (topic, entry) in letters {
-            service.store_entry(&topic, entry, None).await.map_err(|error| {
+        let topics: Vec<_> = letters.iter().map(|(topic, _)| topic.clone()).collect();
+        for (topic, outcome) in topics.iter().zip(self.writer.write_to_any_partition(letters).await) {
+            outcome.map_err(|error| {
                 let reason = format!("entry {} could not be stored in {topic}: {error}", acked.position);
                 AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason)
             })?;

@@ -7,6 +7,7 @@
 
 pub mod access;
 pub mod balance;
+pub mod client;
 pub mod config;
 pub mod controller;
 pub mod deletion;

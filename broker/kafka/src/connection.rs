@@ -92,7 +92,7 @@ pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadlin
     let id = service.connections.next_id();
     let _registered = service.connections.register(id, Closer(closed.clone()));
     let mut connection = Connection {
-        producing: Producing::new(id, link.peer.clone()),
+        producing: Producing::new(link.peer.clone()),
         fetching: Fetching::default(),
         heard_at: service.clock.now(),
         link: link.clone(),

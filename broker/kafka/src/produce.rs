@@ -1,17 +1,14 @@
 //! Produce: a connection is a producer of each partition that it writes to, and its requests are answered in order.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt};
+use magnetar_broker_core::client::{ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::{Format, conversion};
-use magnetar_broker_topic::{
-    AddProducer, Attached, Bounds, Client, ConnectionId, Handle, PUBLISH_COST_BYTES, ProducerKey, Publish,
-    Told, client_over_channel,
-};
+use magnetar_broker_topic::Bounds;
 use magnetar_proto::kafka::batch::{self, Sequence};
 use magnetar_proto::kafka::frame::Header;
 use magnetar_proto::kafka::messages::init_producer_id_request::InitProducerIdRequestData;
@@ -47,7 +44,8 @@ type Key = (Text, i32);
 
 struct Session {
     opened: Opened,
-    key: ProducerKey,
+    id: u64,
+    producer: Producer,
     settings: ForProducers,
     bounds: watch::Receiver<Bounds>,
     used_at: Duration,
@@ -64,8 +62,6 @@ struct Pending {
 
 struct Slot {
     key: Key,
-    /// Of its session, once it has one.
-    producer_id: Option<u64>,
     sequence: Option<Sequence>,
     start: i64,
     append_time_ms: i64,
@@ -73,11 +69,12 @@ struct Slot {
 }
 
 pub(super) struct Producing {
-    client: Arc<dyn Client>,
-    told: mpsc::UnboundedReceiver<Told>,
+    /// The client's address.
+    peer: String,
+    /// The producers of all sessions report here. A batch's tag is its number.
+    sender: mpsc::UnboundedSender<ProducerEvent>,
+    events: mpsc::UnboundedReceiver<ProducerEvent>,
     sessions: HashMap<Key, Session>,
-    /// Topics that may have this connection's producer, also where adding it was given up.
-    joined: Vec<Handle>,
     pending: VecDeque<Pending>,
 
     next_session: u64,
@@ -88,22 +85,16 @@ pub(super) struct Producing {
     now: Duration,
 }
 
-impl Drop for Producing {
-    fn drop(&mut self) {
-        self.joined.iter().for_each(|topic| topic.connection_closed(self.client.connection()));
-    }
-}
-
 /// In memory of its own: a part of a frame keeps all of it.
 pub(super) fn owned((topic, number): &Key) -> Key {
     (text(topic.as_str()), *number)
 }
 
 impl Producing {
-    pub(super) fn new(connection: ConnectionId, peer: String) -> Self {
-        let (client, told) = client_over_channel(connection, peer, "Kafka".into());
-        let (sessions, joined, pending, unbegun, now) = Default::default();
-        Producing { client, told, sessions, joined, pending, next_session: 0, next_batch: 0, unbegun, now }
+    pub(super) fn new(peer: String) -> Self {
+        let (sender, events) = mpsc::unbounded_channel();
+        let (sessions, pending, unbegun, now) = Default::default();
+        Producing { peer, sender, events, sessions, pending, next_session: 0, next_batch: 0, unbegun, now }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -130,8 +121,7 @@ impl Producing {
         for partition in request.partitions {
             let key = (partition.topic, partition.index);
             let sequence = batch::Header::read(&partition.batch).ok().and_then(|header| header.sequence);
-            let mut slot =
-                Slot { key, producer_id: None, sequence, start: -1, append_time_ms: -1, outcome: None };
+            let mut slot = Slot { key, sequence, start: -1, append_time_ms: -1, outcome: None };
             let sent = match unopened.get(&slot.key) {
                 _ if !(-1..=1).contains(&request.acks) => {
                     Err(Refusal::new(Code::InvalidRequiredAcks, "acks is -1, 0 or 1"))
@@ -157,21 +147,26 @@ impl Producing {
             );
             return missing.into_iter().map(|key| (key, full.clone())).collect();
         }
-        let (client, now, joined) = (&self.client, self.now, &parking_lot::Mutex::new(Vec::new()));
-        let open = |(key, producer_id): (Key, u64)| async move {
+        let (peer, sender, now) = (&self.peer, &self.sender, self.now);
+        let open = |(key, id): (Key, u64)| async move {
             let enter = |opened: Opened| async move {
-                if context.service.enforces_schema(&opened.topic).await? {
-                    return Err(Refusal::new(
-                        Code::PolicyViolation,
-                        "the topic has a schema, and its namespace wants producers to have one",
-                    ));
-                }
-                let (settings, bounds) =
-                    (context.for_producers(&opened.topic).await?, opened.handle.index().await?);
-                let key = ProducerKey { connection: client.connection(), producer_id };
-                joined.lock().push(opened.handle.clone());
-                opened.handle.add_producer(AddProducer::shared(key, Arc::clone(client))).await?;
-                Ok(Session { opened, key, settings, bounds, used_at: now })
+                // A topic that refuses Kafka's producers is not indexed for them.
+                context.service.producer_schema(&opened.topic, None).await?;
+                let settings = context.for_producers(&opened.topic).await?;
+                let bounds = opened.handle.index().await?;
+                let options = ProducerOptions {
+                    id,
+                    format: Format::Kafka,
+                    schema: EntrySchema::Accepted,
+                    address: peer.clone(),
+                    client_version: "Kafka".into(),
+                    ..ProducerOptions::default()
+                };
+                let topic = opened.handle.clone();
+                let producer =
+                    Producer::attach(&context.service, &opened.topic, topic, &options, sender.clone())
+                        .await?;
+                Ok(Session { opened, id, producer, settings, bounds, used_at: now })
             };
             let session = context.open(key.0.as_str(), key.1, Use::Produce, enter).await;
             (key, session)
@@ -180,12 +175,6 @@ impl Producing {
         self.next_session += numbered.len() as u64;
         let opened: Vec<_> =
             stream::iter(numbered).map(open).buffer_unordered(TOPICS_AT_A_TIME).collect().await;
-        self.joined.retain(|topic| !topic.is_closed());
-        for topic in joined.lock().drain(..) {
-            if !self.joined.iter().any(|known| known.same_topic(&topic)) {
-                self.joined.push(topic);
-            }
-        }
         let mut refusals = HashMap::new();
         for (key, session) in opened {
             match session {
@@ -224,64 +213,44 @@ impl Producing {
             slot.append_time_ms = context.service.clock.unix_ms().cast_signed();
             batch = batch::with_append_time(&batch, slot.append_time_ms);
         }
-        (slot.producer_id, slot.start, session.used_at) =
-            (Some(session.key.producer_id), session.bounds.borrow().start.cast_signed(), self.now);
-        let topic = &session.opened.handle;
-        let ticket = context.service.budget_for(topic).acquire(batch.len() + PUBLISH_COST_BYTES).await;
-        let (key, sequence_id) = (session.key, self.next_batch);
-        topic.publish(Publish {
-            key,
-            sequence_id,
-            highest_sequence_id: None,
-            is_chunk: false,
-            format: Format::Kafka,
-            headers_and_payload: batch,
-            ticket,
-        });
-        topic.ready().await;
+        slot.start = session.bounds.borrow().start.cast_signed();
+        session.used_at = self.now;
+        session.producer.send(self.next_batch, batch).await;
         Ok(())
     }
 
-    /// Waits until topics have said something. Cancel-safe.
+    /// Waits until a producer has reported something. Cancel-safe.
     pub(super) async fn hear(&mut self) {
-        let told = self.told.recv().await.expect("the client is kept beside it");
-        self.on_told(told);
+        let event = self.events.recv().await.expect("the sender is kept beside the receiver");
+        self.on_event(event);
         self.hear_rest();
     }
 
     fn hear_rest(&mut self) {
-        while let Ok(told) = self.told.try_recv() {
-            self.on_told(told);
+        while let Ok(event) = self.events.try_recv() {
+            self.on_event(event);
         }
     }
 
-    fn on_told(&mut self, told: Told) {
-        let (number, outcome) = match told {
-            Told::Receipt(receipt) => {
-                (receipt.sequence_id, Ok(receipt.index.expect("only indexed topics take batches")))
+    fn on_event(&mut self, event: ProducerEvent) {
+        let (number, result) = match event {
+            ProducerEvent::Outcome { tag, result } => (tag, result),
+            ProducerEvent::Closed { producer } => {
+                return self.sessions.retain(|_, session| session.id != producer);
             }
-            Told::Refused { sequence_id, error, .. } => (sequence_id, Err(Refusal::from(error))),
-            Told::Detached { attached: Attached::Producer(id), .. } => {
-                self.sessions.retain(|_, session| session.key.producer_id != id);
-                let slots = self.pending.iter_mut().flat_map(|pending| &mut pending.slots);
-                for slot in slots.filter(|slot| slot.producer_id == Some(id)) {
-                    slot.refuse(
-                        Refusal::new(TRY_AGAIN, "the partition was closed here; look it up again"),
-                        &mut self.unbegun,
-                        self.now,
-                    );
-                }
-                return;
-            }
-            _ => return,
         };
         // It may have been answered already, for want of time.
         let request = self.pending.partition_point(|pending| pending.first <= number).checked_sub(1);
         let slot = request
             .map(|at| &mut self.pending[at])
             .and_then(|pending| pending.slots.get_mut((number - pending.first) as usize));
-        if let Some(slot) = slot {
-            slot.outcome.get_or_insert(outcome);
+        let Some(slot) = slot else { return };
+        match result {
+            Ok(stored) => {
+                _ = slot.outcome.get_or_insert(Ok(stored.index.expect("only indexed topics take batches")))
+            }
+            Err(error @ ClientError::Detached) => slot.refuse(error.into(), &mut self.unbegun, self.now),
+            Err(error) => _ = slot.outcome.get_or_insert(Err(error.into())),
         }
     }
 
@@ -298,11 +267,8 @@ impl Producing {
                 Err(Refusal::new(Code::RequestTimedOut, "the batch is not stored yet, and may still be"))
             });
         }
-        let is_quiet = self.pending.is_empty();
-        for (_, Session { opened, key, .. }) in
-            self.sessions.extract_if(|_, session| is_quiet && now >= session.used_at + UNUSED_MAX)
-        {
-            tokio::spawn(async move { opened.handle.close_producer(key).await });
+        if self.pending.is_empty() {
+            self.sessions.retain(|_, session| now < session.used_at + UNUSED_MAX);
         }
     }
 

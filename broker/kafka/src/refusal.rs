@@ -1,5 +1,6 @@
 //! How the broker's errors appear to Kafka's clients: one mapping for each kind of error.
 
+use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::ListError;
 use magnetar_broker_core::service::partitions::ChangeError;
@@ -105,6 +106,21 @@ impl From<LoadError> for Refusal {
                 Code::UnknownTopicOrPartition
             }
             LoadError::Partitioned(_) | LoadError::NotServed(_) | LoadError::ShuttingDown => TRY_AGAIN,
+        };
+        Refusal::new(code, error)
+    }
+}
+
+impl From<ClientError> for Refusal {
+    fn from(error: ClientError) -> Self {
+        let code = match error {
+            ClientError::Load(error) => return error.into(),
+            ClientError::Store(error) => return error.into(),
+            ClientError::Topic(error) => return error.into(),
+            ClientError::SchemaRequired | ClientError::UnknownSchema => Code::PolicyViolation,
+            ClientError::Detached | ClientError::Unreachable { .. } => TRY_AGAIN,
+            ClientError::TooLarge { .. } => Code::MessageTooLarge,
+            ClientError::Timeout(_) => Code::RequestTimedOut,
         };
         Refusal::new(code, error)
     }

@@ -117,7 +117,7 @@ impl Broker {
         let advertised = ports.advertised(&config.advertised_host());
         write_first_records(&config, &metadata, &advertised).await?;
 
-        let entries = Arc::new(EntryStore::new(Arc::clone(&environment.clock)));
+        let entries = Arc::new(EntryStore::default());
         let shared = Arc::clone(&entries) as Arc<dyn StoreElsewhere>;
         let policies = Arc::new(PolicyCache::new(policy_store(&config, &metadata)));
         let source = Arc::clone(&policies);

@@ -44,7 +44,7 @@ struct Sender {
     connection: ConnectionId,
     /// Address and version, for stats.
     names: [String; 2],
-    told: mpsc::UnboundedSender<Told>,
+    on_told: Box<dyn Fn(Told) + Send + Sync>,
     queued_bytes: AtomicUsize,
     /// The topic was refused, and waits for room.
     is_awaited: AtomicBool,
@@ -52,7 +52,10 @@ struct Sender {
 
 impl InProcess {
     pub fn new(topic: Handle, connection: ConnectionId) -> Self {
-        let (client, told) = Sender::new(connection, ["broker".into(), String::new()]);
+        let (sender, told) = mpsc::unbounded_channel();
+        // Sending fails once the receiver has left the topic, which does not know that yet.
+        let client =
+            Sender::new(connection, ["broker".into(), String::new()], move |told| drop(sender.send(told)));
         InProcess { topic, client, told }
     }
 
@@ -99,26 +102,28 @@ impl Drop for InProcess {
     }
 }
 
-/// For a front whose connections only publish this way, to any number of topics. It must leave them itself.
-pub fn client_over_channel(
+/// Returns a client for producers only. The topic's task calls `on_told`, which must not block. The caller leaves the topic itself.
+pub fn client_with_callback(
     connection: ConnectionId,
     address: String,
     version: String,
-) -> (Arc<dyn Client>, mpsc::UnboundedReceiver<Told>) {
-    let (client, told) = Sender::new(connection, [address, version]);
-    (client, told)
+    on_told: impl Fn(Told) + Send + Sync + 'static,
+) -> Arc<dyn Client> {
+    Sender::new(connection, [address, version], on_told)
 }
 
 impl Sender {
-    fn new(connection: ConnectionId, names: [String; 2]) -> (Arc<Self>, mpsc::UnboundedReceiver<Told>) {
-        let (sender, told) = mpsc::unbounded_channel();
+    fn new(
+        connection: ConnectionId,
+        names: [String; 2],
+        on_told: impl Fn(Told) + Send + Sync + 'static,
+    ) -> Arc<Self> {
         let (queued_bytes, is_awaited) = Default::default();
-        (Arc::new(Sender { connection, names, told: sender, queued_bytes, is_awaited }), told)
+        Arc::new(Sender { connection, names, on_told: Box::new(on_told), queued_bytes, is_awaited })
     }
 
     fn tell(&self, told: Told) {
-        // Fails once the receiver has left the topic, which does not know yet.
-        let _ = self.told.send(told);
+        (self.on_told)(told);
     }
 }
 

@@ -59,7 +59,7 @@ pub use departed::Departed;
 pub use error::{Holder, TopicError};
 pub use gauges::Gauges;
 pub use handle::Handle;
-pub use in_process::{InProcess, Told, client_over_channel};
+pub use in_process::{InProcess, Told, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
 pub use publishing::{ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};

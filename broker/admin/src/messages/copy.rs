@@ -21,9 +21,7 @@ pub(super) async fn copy(browser: Browser, Topic(topic): Topic, body: Body) -> A
     let topic = &partition_of(service, &topic, change.id).await?;
     let call = Call { caller: &browser.caller, topic, rest: "messages/copy", body: Some(json!(change)) };
     let here = async {
-        if service.policies.of(topic).await?.encryption_required {
-            return Err(AdminError::precondition("the topic takes encrypted messages only; use a client"));
-        }
+        service.check_plaintext_allowed(topic).await?;
         let history = targets::load(service, topic).await?.history(None).await?;
         let original = history.entry(change.id.position).await?.ok_or_else(|| missing(topic, change.id))?;
         let stored =

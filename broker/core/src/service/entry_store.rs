@@ -1,43 +1,46 @@
-//! Stores entries in topics, here or at the owner: dead letters, replayed ones, and messages published over HTTP.
+//! Stores dead letters in their topics, and single entries on behalf of other brokers.
 
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use axum::http::Method;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_message::Format;
-use magnetar_broker_topic::{
-    AddProducer, InProcess, PUBLISH_COST_BYTES, ProducerKey, Publish, Receipt, StoreElsewhere, Told,
-    TopicError,
-};
-use magnetar_common::clock::SharedClock;
-use magnetar_common::topic_name::TopicName;
+use magnetar_broker_topic::{Origin, StoreElsewhere};
+use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_proto::checksum::crc32c;
 use magnetar_proto::pulsar::message::summarize_entry;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerService;
 use super::peers::topic_path;
+use crate::client::{BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use crate::namespace::Purpose;
-
-/// For a topic that must be opened, at another broker, while bookies are slow.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// This subscription keeps the entries of a dead-letter topic; without one they would be deleted at once.
 const KEEPER: &str = "dead-letters";
 
-/// For topics, which are opened with it before there is a service.
+const STOPPING: &str = "the broker is stopping";
+
+/// Stores the dead letters of this broker's topics. Topics are given it before the service exists.
+#[derive(Default)]
 pub struct EntryStore {
-    clock: SharedClock,
     service: OnceLock<Weak<BrokerService>>,
+    waiting: Arc<Waiting>,
+}
+
+/// The letters that wait for each topic. A topic is listed while a task writes to it. Each subscription limits its own letters.
+type Waiting = Mutex<HashMap<TopicName, Vec<Letter>>>;
+
+struct Letter {
+    entry: Bytes,
+    reply: oneshot::Sender<Result<(), String>>,
 }
 
 impl EntryStore {
-    pub fn new(clock: SharedClock) -> Self {
-        EntryStore { clock, service: OnceLock::new() }
-    }
-
-    /// Once, before topics are opened.
+    /// Must be called once, before topics are opened.
     pub fn belongs_to(&self, service: &Arc<BrokerService>) {
         let _ = self.service.set(Arc::downgrade(service));
     }
@@ -45,23 +48,61 @@ impl EntryStore {
 
 impl StoreElsewhere for EntryStore {
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
-        let service = self.service.get().and_then(Weak::upgrade);
-        let clock = Arc::clone(&self.clock);
-        async move {
-            let service = service.ok_or("the broker is stopping")?;
-            tokio::select! {
-                stored = service.store_entry(&topic, entry, Some(KEEPER)) => stored.map(drop),
-                () = clock.sleep(PATIENCE) => Err(format!("{topic} did not take it within {PATIENCE:?}")),
-            }
+        let (reply, outcome) = oneshot::channel();
+        if let Some(service) = self.service.get().and_then(Weak::upgrade) {
+            let start_writer = |topic: &TopicName| {
+                tokio::spawn(write_letters(service, Arc::clone(&self.waiting), topic.clone()));
+                Vec::new()
+            };
+            self.waiting.lock().entry(topic).or_insert_with_key(start_writer).push(Letter { entry, reply });
         }
-        .boxed()
+        outcome.map(|outcome| outcome.unwrap_or_else(|_| Err(STOPPING.into()))).boxed()
     }
 }
 
+/// Writes a topic's letters in order until none waits. The producer is closed then, because it would keep the topic in use.
+async fn write_letters(service: Arc<BrokerService>, waiting: Arc<Waiting>, topic: TopicName) {
+    let mut writer = BatchWriter::new(&service, copy_options(Some(KEEPER)));
+    while let Some(letters) = take_letters(&waiting, &topic) {
+        let entries = letters.iter().map(|letter| (topic.clone(), letter.entry.clone())).collect();
+        let outcomes = writer.write_to_any_partition(entries).await;
+        for (Letter { entry, reply }, outcome) in letters.into_iter().zip(outcomes) {
+            let outcome = match outcome {
+                // The notes of a dead letter can make it larger than a client's message may be.
+                Err(ClientError::TooLarge { .. }) => {
+                    service.store_entry(&topic, entry, Some(KEEPER)).await.map(drop)
+                }
+                other => other.map(drop).map_err(|error| error.to_string()),
+            };
+            // The letter's topic may have been closed.
+            let _ = reply.send(outcome);
+        }
+    }
+    writer.close().await;
+}
+
+fn take_letters(waiting: &Waiting, topic: &TopicName) -> Option<Vec<Letter>> {
+    let mut waiting = waiting.lock();
+    let letters = std::mem::take(waiting.get_mut(topic)?);
+    if letters.is_empty() {
+        waiting.remove(topic);
+        return None;
+    }
+    Some(letters)
+}
+
+/// Returns the options of a producer whose entries are copies of stored messages.
+fn copy_options(subscription: Option<&str>) -> ProducerOptions {
+    let subscription = subscription.map(str::to_owned);
+    ProducerOptions { schema: EntrySchema::Accepted, subscription, ..ProducerOptions::default() }
+}
+
 impl BrokerService {
-    /// Resolves once the entry is durable in the topic, wherever that is served; of a partitioned topic, in one of its
-    /// partitions. A missing topic is created if the namespace's policies let first use do that, and so is the subscription.
-    /// After an error, and when cancelled, the entry may be there. Gives its place, `ledger:entry`.
+    /// Stores one entry in a topic of any broker, and returns its position as `ledger:entry` once it is durable. A partitioned
+    /// topic gets it in one partition. A missing topic is created if its namespace allows auto-creation. A missing `subscription`
+    /// is created first. After an error or a cancellation the entry may be stored.
+    ///
+    /// Another broker gets the entry in one HTTP call, which accepts larger entries than the relay does.
     pub async fn store_entry(
         &self,
         topic: &TopicName,
@@ -72,12 +113,12 @@ impl BrokerService {
             self.topics.partitions_for_use(topic, true).await.map_err(|error| error.to_string())?;
         let topic = match partitions {
             0 => topic.clone(),
-            // Which one does not matter, only that a repeated try takes the same.
-            n => topic.with_partition(magnetar_proto::checksum::crc32c(&entry) % n),
+            // A retry chooses the same partition.
+            n => topic.with_partition(crc32c(&entry) % n),
         };
         let owner = self.remote_owner(&topic).await.map_err(|error| error.to_string())?;
         let Some(owner) = owner else { return self.store_here(&topic, entry, subscription).await };
-        let query = subscription.map(|name| format!("?subscription={name}")).unwrap_or_default();
+        let query = subscription.map(|name| format!("?subscription={}", encode(name))).unwrap_or_default();
         let path = format!("{}/entry{query}", topic_path(&topic));
         let answer =
             self.call_broker(&owner, Method::PUT, &path, entry).await.map_err(|error| error.to_string())?;
@@ -87,46 +128,29 @@ impl BrokerService {
         }
     }
 
-    /// The same for a topic that this broker serves, or may claim.
+    /// Does the same as [`Self::store_entry`] for a topic that this broker serves.
     pub async fn store_here(
         &self,
         topic: &TopicName,
         entry: Bytes,
         subscription: Option<&str>,
     ) -> Result<String, String> {
-        let summary = summarize_entry(&entry).map_err(|error| error.to_string())?;
-        let handle = self.topics.get_or_load_for(topic, true, Purpose::Publish).await;
-        let handle = handle.map_err(|error| error.to_string())?;
-        let ticket = self.budget_for(&handle).acquire(entry.len() + PUBLISH_COST_BYTES).await;
-        let mut connection = InProcess::new(handle, self.connections.next_id());
-        let key = enter(&connection, subscription).await.map_err(|error| error.to_string())?;
-        connection.topic().publish(Publish {
-            key,
-            sequence_id: 0,
-            highest_sequence_id: None,
-            is_chunk: summary.chunk.is_some(),
-            format: Format::Pulsar,
-            headers_and_payload: entry,
-            ticket,
-        });
-        match connection.next().await {
-            Told::Receipt(Receipt { position: Some(position), .. }) => Ok(position.to_string()),
-            Told::Refused { error, .. } => Err(error.to_string()),
-            _ => Err("the topic was closed".into()),
-        }
+        let is_encrypted = summarize_entry(&entry).map_err(|error| error.to_string())?.is_encrypted;
+        let options = ProducerOptions { is_encrypted, ..copy_options(subscription) };
+        let stored = async {
+            let handle = self.topics.get_or_load_for(topic, true, Purpose::Publish).await?;
+            let budget = self.budget_for(&handle);
+            let (sender, mut events) = mpsc::unbounded_channel();
+            let client = self.new_client_id();
+            let mut producer =
+                Producer::with_budget(handle, client, Origin::User, &options, budget, sender).await?;
+            producer.send(0, entry).await;
+            match events.recv().await {
+                Some(ProducerEvent::Outcome { result, .. }) => result,
+                _ => Err(ClientError::Detached),
+            }
+        };
+        let position = stored.await.map_err(|error| error.to_string())?.position;
+        position.map(|position| position.to_string()).ok_or_else(|| "the topic has this entry already".into())
     }
-}
-
-/// Adds a producer, and the subscription if there is to be one.
-async fn enter(connection: &InProcess, subscription: Option<&str>) -> Result<ProducerKey, TopicError> {
-    let client = connection.client();
-    let key = ProducerKey { connection: client.connection(), producer_id: 0 };
-    let request = AddProducer {
-        // What was encrypted still is; what was not was allowed where it came from.
-        encrypted: true,
-        initial_subscription: subscription.map(str::to_owned),
-        ..AddProducer::shared(key, client)
-    };
-    connection.topic().add_producer(request).await?;
-    Ok(key)
 }

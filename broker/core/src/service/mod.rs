@@ -41,6 +41,7 @@ pub use searches::TooManySearches;
 
 use crate::access::Access;
 use crate::balance::{Parts, Shares};
+use crate::client::Relay;
 use crate::config::BrokerConfig;
 use crate::namespace::{
     AutoCreate, Cluster, LoadTopic, NamespaceStore, Owner, Ownership, PolicyCache, SchemaRegistry,
@@ -75,6 +76,8 @@ pub struct BrokerService {
     lookups: lookups::Lookups,
     listings: listings::Listings,
     pub searches: searches::Searches,
+    /// The connections to the topics of other brokers.
+    pub(crate) relay: Relay,
     census: census::Last,
     /// Every wire protocol of the broker, with or without a port.
     pub protocols: Vec<Arc<dyn protocol::Protocol>>,
@@ -117,6 +120,7 @@ impl BrokerService {
             peers: peers::PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
             listings: Default::default(),
             searches: Default::default(),
+            relay: Relay::default(),
             census: Default::default(),
             protocols: Vec::new(),
             scalable: Default::default(),
@@ -163,7 +167,7 @@ impl BrokerService {
     }
 
     /// Whether the topic has a schema, and its policies want producers to have one.
-    pub async fn enforces_schema(&self, topic: &TopicName) -> Result<bool, StoreError> {
+    pub(crate) async fn enforces_schema(&self, topic: &TopicName) -> Result<bool, StoreError> {
         let is_enforced = self.policies.schema_rule(topic).await?.enforced;
         Ok(is_enforced
             && self.schemas.latest(topic).await?.is_some_and(|(_, latest)| !is_of_bytes(&latest.schema)))

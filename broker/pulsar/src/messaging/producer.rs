@@ -1,9 +1,10 @@
 //! PRODUCER, SEND and CLOSE_PRODUCER.
 
 use bytes::Bytes;
-use magnetar_broker_core::namespace::{Purpose, version_bytes, version_of};
+use magnetar_broker_core::client::{Admitted, ClientError};
+use magnetar_broker_core::namespace::version_bytes;
 use magnetar_broker_message::Format;
-use magnetar_broker_message::schemas::{Rule, is_of_bytes};
+use magnetar_broker_message::schemas::Rule;
 use magnetar_broker_topic::{AccessMode, AddProducer, Handle, ProducerKey, ProducerReady, Publish, Welcome};
 use magnetar_common::budget::Ticket;
 use magnetar_common::topic_name::TopicName;
@@ -41,20 +42,14 @@ impl Context {
             return Err(transactions_are_off());
         }
         let name: TopicName = command.topic.parse()?;
-        let topic = match self.service.topics.get_or_load_for(&name, true, Purpose::Publish).await {
-            Ok(topic) => topic,
-            Err(error) => return Err(self.unpublishable(&name, error).await),
+        let subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
+        let admitted = self.service.admit_producer(&name, command.schema.as_ref(), subscription).await;
+        let Admitted { topic, schema_version } = match admitted {
+            Ok(admitted) => admitted,
+            Err(ClientError::Load(error)) => return Err(self.unpublishable(&name, error).await),
+            Err(error) => return Err(error.into()),
         };
-        if let Some(first) = command.initial_subscription_name.as_ref().filter(|name| !name.is_empty())
-            && !self.service.may_create_subscription(&name).await?
-            && !topic.subscriptions().await?.contains(first)
-        {
-            let text = format!(
-                "subscription {first} does not exist, and the namespace does not let clients create it"
-            );
-            return Err(Refusal::new(ServerError::NotAllowedError, text));
-        }
-        let schema_version = self.register_schema(&name, command.schema.as_ref()).await?;
+        let schema_version = schema_version.map(version_bytes).unwrap_or_default();
         *entered = Some(topic.clone());
         let mut probed = false;
         loop {
@@ -78,40 +73,6 @@ impl Context {
             if context.sessions.created(&id, topic, context.permit.clone()) {
                 context.send(success(request_id, ready.clone()));
             }
-        })
-    }
-
-    async fn register_schema(
-        &self,
-        topic: &TopicName,
-        schema: Option<&api::Schema>,
-    ) -> Result<Bytes, Refusal> {
-        if let Some(schema) = schema.filter(|schema| !is_of_bytes(schema)) {
-            return Ok(version_bytes(self.add_schema(topic, schema).await?));
-        }
-        let rule = self.schema_rule(topic).await?;
-        if self.service.enforces_schema(topic).await? {
-            return Err(Refusal::new(
-                ServerError::IncompatibleSchema,
-                "the topic has a schema and its namespace wants producers to have one",
-            ));
-        }
-        // Clients name the version in their messages, and look it up for them.
-        match schema.filter(|_| rule.auto_update) {
-            Some(of_bytes) => Ok(version_bytes(self.add_schema(topic, of_bytes).await?)),
-            None => Ok(Bytes::new()),
-        }
-    }
-
-    /// The schema's version; a new one if the namespace lets clients add it.
-    pub(crate) async fn add_schema(&self, topic: &TopicName, schema: &api::Schema) -> Result<u64, Refusal> {
-        let (rule, schemas) = (self.schema_rule(topic).await?, &self.service.schemas);
-        if rule.auto_update {
-            return Ok(schemas.add(topic, schema, rule.strategy).await?);
-        }
-        version_of(&schemas.all(topic).await?, schema).ok_or_else(|| {
-            let text = "this schema is not known, and the namespace does not let clients add schemas";
-            Refusal::new(ServerError::IncompatibleSchema, text)
         })
     }
 

@@ -1,6 +1,7 @@
 //! What a request is refused with: a wire code and a message.
 
 use magnetar_broker_core::access::Denied;
+use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::ListError;
 use magnetar_broker_core::service::partitions::ChangeError;
@@ -48,6 +49,22 @@ impl From<LoadError> for Refusal {
 impl From<StoreError> for Refusal {
     fn from(error: StoreError) -> Self {
         Refusal::new(error.server_error(), error.to_string())
+    }
+}
+
+impl From<ClientError> for Refusal {
+    fn from(error: ClientError) -> Self {
+        let code = match error {
+            ClientError::Load(error) => return error.into(),
+            ClientError::Store(error) => return error.into(),
+            ClientError::Topic(error) => return error.into(),
+            ClientError::SchemaRequired | ClientError::UnknownSchema => ServerError::IncompatibleSchema,
+            ClientError::TooLarge { .. } => ServerError::NotAllowedError,
+            ClientError::Detached | ClientError::Unreachable { .. } | ClientError::Timeout(_) => {
+                ServerError::ServiceNotReady
+            }
+        };
+        Refusal::new(code, error.to_string())
     }
 }
 

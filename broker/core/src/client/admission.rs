@@ -1,0 +1,84 @@
+//! The steps that admit a producer of any protocol: the topic is loaded, and its namespace's policies are applied.
+//!
+//! The topic itself applies the encryption policy, to each producer and to each entry.
+
+use magnetar_broker_message::schemas::is_of_bytes;
+use magnetar_broker_topic::{ENCRYPTION_REQUIRED, Handle, TopicError};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::pulsar::api;
+
+use super::ClientError;
+use crate::namespace::{Purpose, version_of};
+use crate::service::BrokerService;
+
+/// A loaded topic that a producer may join.
+pub struct Admitted {
+    pub topic: Handle,
+    /// The version that the producer's messages carry. `None` if it has no schema.
+    pub schema_version: Option<u64>,
+}
+
+impl BrokerService {
+    /// Admits a user's producer to a topic of this broker. The topic is created if its namespace allows auto-creation.
+    pub async fn admit_producer(
+        &self,
+        name: &TopicName,
+        schema: Option<&api::Schema>,
+        initial_subscription: Option<&str>,
+    ) -> Result<Admitted, ClientError> {
+        let topic = self.load_for_producer(name).await?;
+        if let Some(subscription) = initial_subscription
+            && !self.may_create_subscription(name).await?
+            && !topic.subscriptions().await?.iter().any(|known| known == subscription)
+        {
+            let reason = format!(
+                "subscription {subscription} does not exist, and the namespace does not let clients create it"
+            );
+            return Err(TopicError::NotAllowed(reason).into());
+        }
+        let schema_version = self.producer_schema(name, schema).await?;
+        Ok(Admitted { topic, schema_version })
+    }
+
+    pub(super) async fn load_for_producer(&self, name: &TopicName) -> Result<Handle, ClientError> {
+        Ok(self.topics.get_or_load_for(name, true, Purpose::Publish).await?)
+    }
+
+    /// Applies the schema policies to a producer with this schema, and returns the version that its messages carry.
+    pub async fn producer_schema(
+        &self,
+        topic: &TopicName,
+        schema: Option<&api::Schema>,
+    ) -> Result<Option<u64>, ClientError> {
+        if let Some(schema) = schema.filter(|schema| !is_of_bytes(schema)) {
+            return self.register_schema(topic, schema).await.map(Some);
+        }
+        if self.enforces_schema(topic).await? {
+            return Err(ClientError::SchemaRequired);
+        }
+        match schema {
+            // Clients name the version of a bytes schema in their messages too, and look it up to read them.
+            Some(of_bytes) if self.policies.schema_rule(topic).await?.auto_update => {
+                self.register_schema(topic, of_bytes).await.map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the schema's version. An unknown schema is added if the namespace lets clients do that.
+    pub async fn register_schema(&self, topic: &TopicName, schema: &api::Schema) -> Result<u64, ClientError> {
+        let rule = self.policies.schema_rule(topic).await?;
+        if rule.auto_update {
+            return Ok(self.schemas.add(topic, schema, rule.strategy).await?);
+        }
+        version_of(&self.schemas.all(topic).await?, schema).ok_or(ClientError::UnknownSchema)
+    }
+
+    /// Fails if the topic requires encryption. A request that cannot encrypt calls this before it changes anything.
+    pub async fn check_plaintext_allowed(&self, topic: &TopicName) -> Result<(), ClientError> {
+        if self.policies.of(topic).await?.encryption_required {
+            return Err(TopicError::NotAllowed(ENCRYPTION_REQUIRED.into()).into());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! A producer's membership in a topic on one broker. It ends when the topic is unloaded there, or the connection breaks.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_broker_message::Format;
+use magnetar_broker_topic::{
+    AddProducer, ConnectionId, Handle, Origin, PUBLISH_COST_BYTES, ProducerKey, Publish, client_with_callback,
+};
+use magnetar_common::budget::ByteBudget;
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+
+use super::producer::Events;
+use super::receipts::Receipts;
+use super::relay::RemoteProducer;
+use super::{ClientError, EntrySchema, ProducerOptions};
+use crate::service::BrokerService;
+
+/// Identifies a producer across its attachments. A topic replaces an attachment by one with the same name and a higher epoch, and
+/// drops whatever still arrives from the old one. So entries that were stuck in a broken connection cannot follow newer ones.
+#[derive(Clone, Default)]
+pub(super) struct Incarnation {
+    /// `None` until a topic has chosen the name.
+    pub(super) name: Option<String>,
+    pub(super) epoch: u64,
+}
+
+/// The budget that entries for a local topic are charged to until they are durable.
+pub(super) enum Budget {
+    /// The broker chooses the budget for each entry, because a topic's policies can change.
+    OfTenant(Arc<BrokerService>),
+    Given(ByteBudget),
+}
+
+pub(super) struct Attachment {
+    link: Link,
+    receipts: Arc<Mutex<Receipts>>,
+    /// The producer's name on the topic.
+    pub(super) name: String,
+}
+
+enum Link {
+    Local(LocalProducer),
+    Remote(RemoteProducer),
+}
+
+/// Leaves the topic when it is dropped.
+struct LocalProducer {
+    topic: Handle,
+    key: ProducerKey,
+    format: Format,
+    budget: Budget,
+}
+
+impl Drop for LocalProducer {
+    fn drop(&mut self) {
+        self.topic.connection_closed(self.key.connection);
+    }
+}
+
+impl Attachment {
+    /// Makes one attempt to join the topic on the broker that owns it.
+    pub(super) async fn at_owner(
+        service: &Arc<BrokerService>,
+        name: &TopicName,
+        options: &ProducerOptions,
+        incarnation: Incarnation,
+        events: Events,
+    ) -> Result<Self, ClientError> {
+        let Some(owner) = service.relay_target(name).await? else {
+            let topic = service.load_for_producer(name).await?;
+            return Self::here(service, name, topic, options, incarnation, events).await;
+        };
+        let receipts = Arc::new(Mutex::new(Receipts::new(options.id, events)));
+        let answered = Arc::clone(&receipts);
+        let listener = Arc::new(move |told| answered.lock().on_told(told));
+        let opened = RemoteProducer::open(service, &owner, name, options, incarnation, listener).await;
+        let (remote, name) = opened.inspect_err(|_| service.relay.forget_owner(name))?;
+        Ok(Attachment { link: Link::Remote(remote), receipts, name })
+    }
+
+    /// Joins a loaded topic on behalf of a user.
+    pub(super) async fn here(
+        service: &Arc<BrokerService>,
+        name: &TopicName,
+        topic: Handle,
+        options: &ProducerOptions,
+        incarnation: Incarnation,
+        events: Events,
+    ) -> Result<Self, ClientError> {
+        if options.schema == EntrySchema::Absent {
+            service.producer_schema(name, None).await?;
+        }
+        let connection = service.new_client_id();
+        let budget = Budget::OfTenant(Arc::clone(service));
+        Self::local(topic, connection, Origin::User, budget, options, incarnation, events).await
+    }
+
+    pub(super) async fn local(
+        topic: Handle,
+        connection: ConnectionId,
+        origin: Origin,
+        budget: Budget,
+        options: &ProducerOptions,
+        incarnation: Incarnation,
+        events: Events,
+    ) -> Result<Self, ClientError> {
+        let receipts = Arc::new(Mutex::new(Receipts::new(options.id, events)));
+        let answered = Arc::clone(&receipts);
+        let client = client_with_callback(
+            connection,
+            options.address.clone(),
+            options.client_version.clone(),
+            move |told| {
+                answered.lock().on_told(told);
+            },
+        );
+        let key = ProducerKey { connection, producer_id: options.id };
+        let request = AddProducer {
+            name: incarnation.name,
+            epoch: incarnation.epoch,
+            encrypted: options.is_encrypted,
+            initial_subscription: options.subscription.clone(),
+            ..AddProducer::shared(key, client)
+        };
+        // The value exists before the request, so that a cancelled call leaves the topic too.
+        let local = LocalProducer { topic, key, format: options.format, budget };
+        let ready = local.topic.add_producer_of(origin, request).await?;
+        Ok(Attachment { link: Link::Local(local), receipts, name: ready.name })
+    }
+
+    /// Cancel-safe: a cancelled call has sent nothing.
+    pub(super) async fn send(&mut self, tag: u64, entry: Bytes) {
+        let cost = entry.len() + PUBLISH_COST_BYTES;
+        match &self.link {
+            Link::Local(local) => {
+                let ticket = match &local.budget {
+                    Budget::OfTenant(service) => {
+                        local.topic.ready().await;
+                        service.budget_for(&local.topic).acquire(cost).await
+                    }
+                    Budget::Given(budget) => budget.acquire(cost).await,
+                };
+                let Some(sequence_id) = self.receipts.lock().begin(tag, None) else { return };
+                local.topic.publish(Publish {
+                    key: local.key,
+                    sequence_id,
+                    highest_sequence_id: None,
+                    is_chunk: false,
+                    format: local.format,
+                    headers_and_payload: entry,
+                    ticket,
+                });
+            }
+            Link::Remote(remote) => {
+                let ticket = Arc::new(remote.budget().acquire(cost).await);
+                let begun = self.receipts.lock().begin(tag, Some(Arc::clone(&ticket)));
+                let Some(sequence_id) = begun else { return };
+                if let Err(error) = remote.send(sequence_id, entry, ticket) {
+                    self.receipts.lock().finish(sequence_id, Err(error));
+                }
+            }
+        }
+    }
+
+    pub(super) async fn close(self) {
+        // A local topic handles the drop before any request that is made later.
+        if let Link::Remote(remote) = self.link {
+            remote.close().await;
+        }
+    }
+}

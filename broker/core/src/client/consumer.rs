@@ -1,0 +1,245 @@
+//! The consumer: one interface for a subscription on this broker and on another one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_broker_topic::{
+    AckError, AckWaiter, Acks, ConsumerKey, Delivery, InProcess, InitialPosition, KeySharedPolicy, Subscribe,
+    SubscriptionType, Told, TopicError, Welcome,
+};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::pulsar::message::summarize_entry;
+
+use super::ClientError;
+use super::permits::Permits;
+use super::relay::RemoteConsumer;
+use super::retry::{RETRY_DELAY_MIN, with_retries};
+use crate::service::BrokerService;
+
+/// The description of a consumer.
+#[derive(Clone, Debug)]
+pub struct ConsumerOptions {
+    pub subscription: String,
+    /// The topic chooses a name if this is `None`. The policy `subscribeRate` counts by this name.
+    pub consumer_name: Option<String>,
+    pub kind: SubscriptionType,
+    /// The start of a subscription that does not exist yet.
+    pub initial_position: InitialPosition,
+    /// A subscription that is not durable ends when its topic is unloaded, and its consumer fails with [`ClientError::Detached`].
+    pub is_durable: bool,
+}
+
+/// Receives the entries of one subscription in Pulsar's format. Dropping the consumer leaves the subscription.
+///
+/// The consumer of a durable subscription follows its topic. After a move or a broken connection it subscribes again, keeps its
+/// unused permits, and receives the unacknowledged entries again. It fails if it cannot subscribe within 30 s.
+pub struct Consumer {
+    target: Arc<Target>,
+    state: State,
+    permits: Permits,
+    /// Entries that arrived while an acknowledgement was awaited. Bounded by the permits at the topic.
+    buffered: VecDeque<Delivery>,
+    next_request_id: u64,
+}
+
+struct Target {
+    service: Arc<BrokerService>,
+    topic: TopicName,
+    options: ConsumerOptions,
+}
+
+enum State {
+    Subscribed(Source),
+    /// The future is kept here, so that a cancelled call does not cancel it.
+    Subscribing(BoxFuture<'static, Result<Source, ClientError>>),
+    Failed(ClientError),
+}
+
+enum Source {
+    Local(InProcess, ConsumerKey),
+    Remote(RemoteConsumer),
+}
+
+impl Consumer {
+    /// Subscribes to a topic of any broker. The topic and the subscription are created if the namespace allows auto-creation.
+    /// Nothing is delivered before [`Self::grant`].
+    pub async fn subscribe(
+        service: &Arc<BrokerService>,
+        topic: &TopicName,
+        options: ConsumerOptions,
+    ) -> Result<Consumer, ClientError> {
+        let target = Arc::new(Target { service: Arc::clone(service), topic: topic.clone(), options });
+        let source = with_retries(&service.clock, ClientError::is_retriable, || target.subscribe()).await?;
+        Ok(Consumer {
+            target,
+            state: State::Subscribed(source),
+            permits: Permits::new(),
+            buffered: VecDeque::new(),
+            next_request_id: 0,
+        })
+    }
+
+    /// Allows this many more messages. One permit is enough to receive a batch, which then uses one for each of its messages.
+    pub fn grant(&mut self, permits: u32) {
+        self.permits.grant(permits);
+        self.flow();
+    }
+
+    /// Returns the next entry. Cancel-safe.
+    pub async fn receive(&mut self) -> Result<Delivery, ClientError> {
+        let delivery = loop {
+            if let Some(delivery) = self.buffered.pop_front() {
+                break delivery;
+            }
+            let told = self.source().await?.next().await;
+            self.on_told(told);
+        };
+        let messages = if delivery.ack_set.is_empty() {
+            summarize_entry(&delivery.bytes).map_or(1, |summary| summary.num_messages)
+        } else {
+            delivery.ack_set.iter().map(|word| word.count_ones()).sum()
+        };
+        self.permits.on_received(messages, delivery.bytes.len());
+        self.flow();
+        Ok(delivery)
+    }
+
+    /// Acknowledges entries, and returns when the acknowledgement is durable. It is repeated if the topic moves meanwhile.
+    pub async fn acknowledge(&mut self, acks: Acks) -> Result<(), ClientError> {
+        loop {
+            let awaited = self.next_request_id;
+            self.next_request_id += 1;
+            self.source().await?.acknowledge(acks.clone(), awaited);
+            while let State::Subscribed(source) = &mut self.state {
+                match source.next().await {
+                    Told::Acknowledged { request_id, outcome, .. } if request_id == awaited => {
+                        match outcome {
+                            Ok(()) => return Ok(()),
+                            Err(AckError::Gone) => self.on_detached(),
+                            Err(AckError::NotDurable(reason)) => {
+                                return Err(TopicError::Persistence(reason).into());
+                            }
+                            Err(AckError::NotAllowed(reason)) => {
+                                return Err(TopicError::NotAllowed(reason).into());
+                            }
+                        }
+                    }
+                    other => self.on_told(other),
+                }
+            }
+        }
+    }
+
+    /// Waits until the consumer is subscribed. Cancel-safe.
+    async fn source(&mut self) -> Result<&mut Source, ClientError> {
+        if let State::Subscribing(subscribing) = &mut self.state {
+            self.state = subscribing.await.map_or_else(State::Failed, State::Subscribed);
+            self.flow();
+        }
+        match &mut self.state {
+            State::Subscribed(source) => Ok(source),
+            State::Failed(error) => Err(error.clone()),
+            State::Subscribing(_) => unreachable!("the subscription was awaited above"),
+        }
+    }
+
+    fn flow(&mut self) {
+        if let State::Subscribed(source) = &self.state
+            && let Some(permits) = self.permits.poll_flow()
+        {
+            match source {
+                Source::Local(client, key) => client.topic().flow(*key, permits),
+                Source::Remote(remote) => remote.flow(permits),
+            }
+        }
+    }
+
+    fn on_told(&mut self, told: Told) {
+        match told {
+            Told::Delivered(delivery) => self.buffered.push_back(delivery),
+            Told::Detached { .. } => self.on_detached(),
+            _ => {}
+        }
+    }
+
+    fn on_detached(&mut self) {
+        // The topic delivers these again.
+        self.buffered.clear();
+        self.permits.on_detached();
+        self.state = if self.target.options.is_durable {
+            State::Subscribing(Arc::clone(&self.target).subscribe_again().boxed())
+        } else {
+            State::Failed(ClientError::Detached)
+        };
+    }
+}
+
+impl Target {
+    async fn subscribe_again(self: Arc<Self>) -> Result<Source, ClientError> {
+        // The topic may not have noticed yet that the previous consumer of an exclusive subscription is gone.
+        let is_retriable = |error: &ClientError| {
+            error.is_retriable() || matches!(error, ClientError::Topic(TopicError::ConsumerBusy { .. }))
+        };
+        self.service.relay.forget_owner(&self.topic);
+        self.service.clock.sleep(RETRY_DELAY_MIN).await;
+        with_retries(&self.service.clock, is_retriable, || self.subscribe()).await
+    }
+
+    async fn subscribe(&self) -> Result<Source, ClientError> {
+        let Target { service, topic, options } = self;
+        let Some(owner) = service.relay_target(topic).await? else { return self.subscribe_here().await };
+        let remote = RemoteConsumer::subscribe(service, &owner, topic, options).await;
+        remote.map(Source::Remote).inspect_err(|_| service.relay.forget_owner(topic))
+    }
+
+    async fn subscribe_here(&self) -> Result<Source, ClientError> {
+        let Target { service, topic, options } = self;
+        let handle = service.topics.get_or_load(topic, true).await?;
+        let create_missing = !options.is_durable || service.may_create_subscription(topic).await?;
+        let key = ConsumerKey { connection: service.new_client_id(), consumer_id: 0 };
+        let client = InProcess::new(handle.clone(), key.connection);
+        let request = Subscribe {
+            key,
+            subscription: options.subscription.clone(),
+            kind: options.kind,
+            consumer_name: options.consumer_name.clone(),
+            priority: 0,
+            durable: options.is_durable,
+            start: None,
+            rollback: None,
+            initial_position: options.initial_position,
+            read_compacted: false,
+            key_shared: KeySharedPolicy::default(),
+            metadata: Default::default(),
+            properties: Default::default(),
+            consumer_epoch: None,
+            create_missing,
+            client: client.client(),
+            welcome: Welcome::default(),
+        };
+        handle.subscribe(request).await?;
+        Ok(Source::Local(client, key))
+    }
+}
+
+impl Source {
+    /// Cancel-safe.
+    async fn next(&mut self) -> Told {
+        match self {
+            Source::Local(client, _) => client.next().await,
+            Source::Remote(remote) => remote.next().await,
+        }
+    }
+
+    fn acknowledge(&self, acks: Acks, request_id: u64) {
+        match self {
+            Source::Local(client, key) => {
+                let waiter = AckWaiter::new(client.client(), key.consumer_id, request_id);
+                client.topic().ack(*key, acks, Some(waiter));
+            }
+            Source::Remote(remote) => remote.acknowledge(acks, request_id),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The errors of producers and consumers.
+
+use magnetar_broker_topic::TopicError;
+
+use crate::namespace::{LoadError, StoreError};
+
+/// The reason why a producer or consumer was refused, or why an entry has no receipt.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The topic could not be loaded. Never holds `LoadError::Store` or `LoadError::Topic`.
+    #[error(transparent)]
+    Load(LoadError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The topic refused the request. A refused entry is not stored.
+    #[error(transparent)]
+    Topic(#[from] TopicError),
+    #[error("the topic has a schema and its namespace wants producers to have one")]
+    SchemaRequired,
+    #[error("this schema is not known, and the namespace does not let clients add schemas")]
+    UnknownSchema,
+    /// The topic was unloaded or moved, or it closed the producer. An entry with this error may be stored.
+    #[error("the topic was closed on this broker; look it up again")]
+    Detached,
+    /// The connection to the topic's owner failed.
+    #[error("broker {address} is unreachable: {reason}")]
+    Unreachable { address: String, reason: String },
+    /// The entry does not fit in a frame to the topic's owner.
+    #[error("an entry of {bytes} bytes is larger than the {bytes_max} bytes that the topic's broker accepts")]
+    TooLarge { bytes: usize, bytes_max: usize },
+    /// The topic made no progress. An entry with this error may be stored.
+    #[error("timed out: {0}")]
+    Timeout(String),
+}
+
+impl ClientError {
+    /// Whether the same request may succeed soon, after a new lookup.
+    pub(super) fn is_retriable(&self) -> bool {
+        matches!(
+            self,
+            ClientError::Load(LoadError::NotServed(_) | LoadError::ShuttingDown)
+                | ClientError::Store(StoreError::Unplaced(_) | StoreError::Contended(_))
+                | ClientError::Topic(TopicError::NotReady(_))
+                | ClientError::Detached
+                | ClientError::Unreachable { .. }
+        )
+    }
+}
+
+impl From<LoadError> for ClientError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Store(error) => ClientError::Store(error),
+            LoadError::Topic(error) => ClientError::Topic(error),
+            other => ClientError::Load(other),
+        }
+    }
+}

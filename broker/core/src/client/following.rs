@@ -1,0 +1,259 @@
+//! A producer that follows its topic from broker to broker.
+//!
+//! The producer keeps each entry until its outcome is known. A task sends the kept entries over the current attachment. When that
+//! attachment ends, the task joins the topic at its next owner and starts again from the oldest kept entry. A topic stores a
+//! prefix of what an attachment sends, so the first copies of the entries are always stored in order.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_broker_topic::PUBLISH_COST_BYTES;
+use magnetar_common::budget::{ByteBudget, Ticket};
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::JoinHandle;
+
+use super::attachment::{Attachment, Incarnation};
+use super::producer::Events;
+use super::retry::{PROGRESS_TIMEOUT, RETRY_DELAY_MIN, with_retries};
+use super::{ClientError, ProducerEvent, ProducerOptions, Stored};
+use crate::service::BrokerService;
+
+/// The bytes that one producer keeps. A throttled topic buffers twice as much before its broker stops reading the connection, so
+/// one throttled producer does not delay the others on a relay connection.
+const WINDOW_BYTES: usize = 1 << 20;
+
+/// The longest wait for the owner to confirm that the producer has left.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The caller's end. Dropping it ends the task.
+pub(super) struct Following {
+    shared: Arc<Shared>,
+    window: ByteBudget,
+    stop: oneshot::Sender<Infallible>,
+    task: JoinHandle<()>,
+}
+
+struct Shared {
+    service: Arc<BrokerService>,
+    topic: TopicName,
+    options: ProducerOptions,
+    events: Events,
+    kept: Mutex<Kept>,
+    /// Wakes the task when an entry is added.
+    added: Notify,
+}
+
+/// The entries without an outcome. They are numbered in the order of the sends.
+#[derive(Default)]
+struct Kept {
+    /// The number of the oldest entry.
+    first: u64,
+    entries: VecDeque<KeptEntry>,
+    /// The time of the last outcome, or of the send that followed an idle period.
+    progress_at: Duration,
+    /// The reason why the producer has closed.
+    failure: Option<ClientError>,
+}
+
+struct KeptEntry {
+    tag: u64,
+    bytes: Bytes,
+    _window: Ticket,
+}
+
+/// An attachment and its events, whose tags are the numbers of kept entries.
+struct Joined {
+    attachment: Attachment,
+    events: mpsc::UnboundedReceiver<ProducerEvent>,
+}
+
+impl Following {
+    pub(super) async fn open(
+        service: Arc<BrokerService>,
+        topic: TopicName,
+        options: ProducerOptions,
+        events: Events,
+    ) -> Result<Self, ClientError> {
+        let shared = Arc::new(Shared {
+            service,
+            topic,
+            options,
+            events,
+            kept: Mutex::default(),
+            added: Notify::new(),
+        });
+        let mut incarnation = Incarnation::default();
+        let joined = shared.join(&mut incarnation).await?;
+        let (stop, stopped) = oneshot::channel();
+        let task = tokio::spawn(Arc::clone(&shared).run(joined, incarnation, stopped));
+        Ok(Following { shared, window: ByteBudget::new(WINDOW_BYTES), stop, task })
+    }
+
+    pub(super) async fn send(&mut self, tag: u64, bytes: Bytes) {
+        let ticket = self.window.acquire(bytes.len() + PUBLISH_COST_BYTES).await;
+        let mut kept = self.shared.kept.lock();
+        if let Some(failure) = &kept.failure {
+            return self.shared.report(ProducerEvent::Outcome { tag, result: Err(failure.clone()) });
+        }
+        if kept.entries.is_empty() {
+            kept.progress_at = self.shared.service.clock.now();
+        }
+        kept.entries.push_back(KeptEntry { tag, bytes, _window: ticket });
+        drop(kept);
+        self.shared.added.notify_one();
+    }
+
+    pub(super) async fn close(self) {
+        drop(self.stop);
+        // The task fails only if it panics, and the panic has been reported then.
+        let _ = self.task.await;
+    }
+}
+
+impl Shared {
+    async fn run(
+        self: Arc<Self>,
+        joined: Joined,
+        incarnation: Incarnation,
+        stopped: oneshot::Receiver<Infallible>,
+    ) {
+        let mut current = Some(joined);
+        tokio::select! {
+            biased;
+            _ = stopped => {}
+            Err(error) = self.follow(&mut current, incarnation) => self.fail(error),
+        }
+        if let Some(joined) = current {
+            tokio::select! {
+                biased;
+                () = joined.attachment.close() => {}
+                () = self.service.clock.sleep(CLOSE_TIMEOUT) => {}
+            }
+        }
+    }
+
+    async fn follow(
+        &self,
+        current: &mut Option<Joined>,
+        mut incarnation: Incarnation,
+    ) -> Result<Infallible, ClientError> {
+        loop {
+            if let Some(Joined { attachment, events }) = current.as_mut() {
+                tokio::select! {
+                    biased;
+                    () = self.collect(events) => {}
+                    never = self.transmit(attachment) => match never {},
+                    () = self.stalled() => {
+                        let reason = "the topic has not confirmed the entry, and may still store it";
+                        return Err(ClientError::Timeout(reason.into()));
+                    }
+                }
+            }
+            *current = None;
+            self.service.relay.forget_owner(&self.topic);
+            self.service.clock.sleep(RETRY_DELAY_MIN).await;
+            // An idle producer does not load its topic again.
+            while self.is_idle() {
+                self.added.notified().await;
+            }
+            *current = Some(Box::pin(self.join(&mut incarnation)).await?);
+        }
+    }
+
+    async fn join(&self, incarnation: &mut Incarnation) -> Result<Joined, ClientError> {
+        let attempt = || {
+            let this_attempt = incarnation.clone();
+            // The topic may have admitted an attempt that failed here, so the next one must replace it.
+            incarnation.epoch += 1;
+            async move {
+                let (sender, events) = mpsc::unbounded_channel();
+                let attachment =
+                    Attachment::at_owner(&self.service, &self.topic, &self.options, this_attempt, sender);
+                Ok(Joined { attachment: attachment.await?, events })
+            }
+        };
+        let joined = with_retries(&self.service.clock, ClientError::is_retriable, attempt).await?;
+        incarnation.name = Some(joined.attachment.name.clone());
+        Ok(joined)
+    }
+
+    /// Sends all kept entries from the oldest on, and then each new one.
+    async fn transmit(&self, attachment: &mut Attachment) -> Infallible {
+        let mut next = self.kept.lock().first;
+        loop {
+            let Some(bytes) = self.entry(next) else {
+                self.added.notified().await;
+                continue;
+            };
+            attachment.send(next, bytes).await;
+            next += 1;
+        }
+    }
+
+    /// Reports outcomes until the attachment ends.
+    async fn collect(&self, events: &mut mpsc::UnboundedReceiver<ProducerEvent>) {
+        while let Some(ProducerEvent::Outcome { tag: number, result }) = events.recv().await {
+            if matches!(result, Err(ClientError::Detached)) {
+                return;
+            }
+            self.finish(number, result);
+        }
+    }
+
+    /// Resolves when entries have waited for [`PROGRESS_TIMEOUT`] without any outcome.
+    async fn stalled(&self) {
+        let clock = &self.service.clock;
+        loop {
+            let waited = {
+                let kept = self.kept.lock();
+                if kept.entries.is_empty() {
+                    Duration::ZERO
+                } else {
+                    clock.now().saturating_sub(kept.progress_at)
+                }
+            };
+            if waited >= PROGRESS_TIMEOUT {
+                return;
+            }
+            clock.sleep(PROGRESS_TIMEOUT - waited).await;
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.kept.lock().entries.is_empty()
+    }
+
+    fn entry(&self, number: u64) -> Option<Bytes> {
+        let kept = self.kept.lock();
+        let at = number.checked_sub(kept.first).expect("an entry has no outcome before it is sent");
+        kept.entries.get(at as usize).map(|entry| entry.bytes.clone())
+    }
+
+    fn finish(&self, number: u64, result: Result<Stored, ClientError>) {
+        let mut kept = self.kept.lock();
+        assert_eq!(number, kept.first, "outcomes arrive in the order of the sends");
+        let entry = kept.entries.pop_front().expect("an outcome belongs to a kept entry");
+        kept.first += 1;
+        kept.progress_at = self.service.clock.now();
+        self.report(ProducerEvent::Outcome { tag: entry.tag, result });
+    }
+
+    fn fail(&self, error: ClientError) {
+        let mut kept = self.kept.lock();
+        for entry in kept.entries.drain(..) {
+            self.report(ProducerEvent::Outcome { tag: entry.tag, result: Err(error.clone()) });
+        }
+        kept.failure = Some(error);
+        self.report(ProducerEvent::Closed { producer: self.options.id });
+    }
+
+    fn report(&self, event: ProducerEvent) {
+        // The caller may have stopped listening.
+        let _ = self.events.send(event);
+    }
+}

@@ -1,0 +1,23 @@
+//! The producer and the consumer that protocol handlers, the admin API and the broker itself use.
+//!
+//! Both have one interface for a topic of this broker and for a topic of another broker, which they reach through the relay.
+//! They must never know which protocol their caller speaks. The caller checks its user's permissions before it opens one.
+
+mod admission;
+mod attachment;
+mod batch_writer;
+mod consumer;
+mod error;
+mod following;
+mod permits;
+mod producer;
+mod receipts;
+mod relay;
+mod retry;
+
+pub use admission::Admitted;
+pub use batch_writer::BatchWriter;
+pub use consumer::{Consumer, ConsumerOptions};
+pub use error::ClientError;
+pub use producer::{EntrySchema, Producer, ProducerEvent, ProducerOptions, Stored};
+pub(crate) use relay::Relay;

@@ -1,0 +1,167 @@
+//! The producer's interface.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_broker_message::Format;
+use magnetar_broker_topic::{ConnectionId, Handle, Origin};
+use magnetar_common::budget::ByteBudget;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::Position;
+use tokio::sync::mpsc;
+
+use super::ClientError;
+use super::attachment::{Attachment, Budget, Incarnation};
+use super::following::Following;
+use crate::service::BrokerService;
+
+/// The channel of a producer's events. Several producers may share one. It holds one event for each entry that was sent, so the
+/// caller bounds it by reading it.
+pub(super) type Events = mpsc::UnboundedSender<ProducerEvent>;
+
+/// A report from a producer to its caller.
+#[derive(Debug)]
+pub enum ProducerEvent {
+    /// The result of one [`Producer::send`]. A producer reports its results in the order of the sends.
+    Outcome { tag: u64, result: Result<Stored, ClientError> },
+    /// The producer with this [`ProducerOptions::id`] has ended. All earlier sends have their outcome, and later ones fail.
+    Closed { producer: u64 },
+}
+
+/// The receipt of a durable entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stored {
+    /// `None` if deduplication found that the topic already has the entry.
+    pub position: Option<Position>,
+    /// The index of the entry's first message. Only an indexed topic of this broker reports one.
+    pub index: Option<u64>,
+}
+
+/// The relation of a producer's entries to the topic's schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntrySchema {
+    /// The entries have no schema. A topic that enforces its schema refuses the producer.
+    Absent,
+    /// The schema policies were already applied: by [`BrokerService::producer_schema`], or when the messages that these entries
+    /// copy were published.
+    Accepted,
+}
+
+/// The description of a producer of users' messages.
+#[derive(Clone, Debug)]
+pub struct ProducerOptions {
+    /// The caller's number for the producer. Statistics and [`ProducerEvent::Closed`] show it.
+    pub id: u64,
+    /// The format of all its entries. The relay carries Pulsar's format only.
+    pub format: Format,
+    /// Whether all its entries are encrypted. A topic that requires encryption also checks each entry.
+    pub is_encrypted: bool,
+    pub schema: EntrySchema,
+    /// A durable subscription that is created at the earliest position first, even if the namespace lets no client create one.
+    pub subscription: Option<String>,
+    /// The client's address, for statistics.
+    pub address: String,
+    /// The client's protocol or library, for statistics.
+    pub client_version: String,
+}
+
+/// Unencrypted entries in Pulsar's format without a schema.
+impl Default for ProducerOptions {
+    fn default() -> Self {
+        ProducerOptions {
+            id: 0,
+            format: Format::Pulsar,
+            is_encrypted: false,
+            schema: EntrySchema::Absent,
+            subscription: None,
+            address: "broker".into(),
+            client_version: String::new(),
+        }
+    }
+}
+
+/// Appends entries to one topic in order, and reports each outcome in the same order.
+///
+/// Dropping the producer leaves the topic. Entries that have no outcome by then may be stored.
+pub struct Producer(Kind);
+
+enum Kind {
+    Attached(Attachment),
+    Following(Following),
+}
+
+impl Producer {
+    /// Opens a producer on a topic of any broker. The topic is created if its namespace allows auto-creation.
+    ///
+    /// The producer follows the topic: after a move or a broken connection it sends the entries without a receipt again, in order.
+    /// A planned move stores each entry once. After a crash or a broken connection those entries can be stored twice. The producer
+    /// closes if the topic refuses it, or after 30 s without progress.
+    pub async fn open(
+        service: &Arc<BrokerService>,
+        topic: &TopicName,
+        options: ProducerOptions,
+        events: Events,
+    ) -> Result<Producer, ClientError> {
+        let following = Following::open(Arc::clone(service), topic.clone(), options, events).await?;
+        Ok(Producer(Kind::Following(following)))
+    }
+
+    /// Opens a producer on a loaded topic of this broker, for a client that looks topics up and resends by itself.
+    /// The producer closes when the topic is unloaded.
+    pub async fn attach(
+        service: &Arc<BrokerService>,
+        name: &TopicName,
+        topic: Handle,
+        options: &ProducerOptions,
+        events: Events,
+    ) -> Result<Producer, ClientError> {
+        let attachment = Attachment::here(service, name, topic, options, Incarnation::default(), events);
+        Ok(Producer(Kind::Attached(attachment.await?)))
+    }
+
+    /// Opens a producer of the broker's own records, such as a coordinator's state, on a loaded topic of this broker.
+    /// Schema and encryption policies do not apply to it. No other client may use `connection`.
+    pub async fn internal(
+        topic: Handle,
+        connection: ConnectionId,
+        format: Format,
+        budget: ByteBudget,
+        events: Events,
+    ) -> Result<Producer, ClientError> {
+        let options = ProducerOptions { format, ..ProducerOptions::default() };
+        Self::with_budget(topic, connection, Origin::Broker, &options, budget, events).await
+    }
+
+    /// Opens a producer on a loaded topic without a check of the schema policies.
+    pub(crate) async fn with_budget(
+        topic: Handle,
+        connection: ConnectionId,
+        origin: Origin,
+        options: &ProducerOptions,
+        budget: ByteBudget,
+        events: Events,
+    ) -> Result<Producer, ClientError> {
+        let budget = Budget::Given(budget);
+        let attachment =
+            Attachment::local(topic, connection, origin, budget, options, Incarnation::default(), events);
+        Ok(Producer(Kind::Attached(attachment.await?)))
+    }
+
+    /// Sends an entry whose checksum is known to be right. One [`ProducerEvent::Outcome`] with this `tag` follows.
+    ///
+    /// Waits until the memory budget has room, and not for the receipt. Cancel-safe: a cancelled call has sent nothing.
+    pub async fn send(&mut self, tag: u64, entry: Bytes) {
+        match &mut self.0 {
+            Kind::Attached(attachment) => attachment.send(tag, entry).await,
+            Kind::Following(following) => following.send(tag, entry).await,
+        }
+    }
+
+    /// Leaves the topic as dropping does. A request that is made after this returns does not find the producer on the topic.
+    pub async fn close(self) {
+        match self.0 {
+            Kind::Attached(attachment) => attachment.close().await,
+            Kind::Following(following) => following.close().await,
+        }
+    }
+}

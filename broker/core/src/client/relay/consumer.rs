@@ -1,0 +1,165 @@
+//! A consumer of another broker's topic.
+
+use std::sync::Arc;
+
+use magnetar_broker_topic::{Acked, Acks, Attached, InitialPosition, SubscriptionType, Told, TopicError};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::pulsar::api::command_ack::AckType;
+use magnetar_proto::pulsar::api::command_subscribe::{self, SubType};
+use magnetar_proto::pulsar::{Command, api};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use super::connection::Member;
+use super::{Traffic, connection_to};
+use crate::client::{ClientError, ConsumerOptions};
+use crate::namespace::{LoadError, Owner};
+use crate::service::BrokerService;
+
+/// The limit for entries that have arrived and were not received yet. The permits keep a consumer far below it unless messages
+/// suddenly grow. A consumer that reaches it is detached, and gets the dropped entries again when it has subscribed again.
+const QUEUED_BYTES_MAX: usize = 16 << 20;
+
+pub(in crate::client) struct RemoteConsumer {
+    member: Member,
+    told: mpsc::UnboundedReceiver<Told>,
+    inbox: Arc<Inbox>,
+}
+
+struct Inbox {
+    told: mpsc::UnboundedSender<Told>,
+    /// `None` after the limit was reached.
+    queued_bytes: Mutex<Option<usize>>,
+}
+
+impl Inbox {
+    fn push(&self, mut told: Told) {
+        let mut queued = self.queued_bytes.lock();
+        let Some(bytes) = *queued else { return };
+        if let Told::Delivered(delivery) = &told {
+            if bytes < QUEUED_BYTES_MAX {
+                *queued = Some(bytes + delivery.bytes.len());
+            } else {
+                *queued = None;
+                told = Told::Detached { attached: Attached::Consumer(delivery.consumer_id), next: None };
+            }
+        }
+        // The consumer may have been dropped.
+        let _ = self.told.send(told);
+    }
+}
+
+impl RemoteConsumer {
+    pub(in crate::client) async fn subscribe(
+        service: &BrokerService,
+        owner: &Owner,
+        topic: &TopicName,
+        options: &ConsumerOptions,
+    ) -> Result<Self, ClientError> {
+        let (sender, told) = mpsc::unbounded_channel();
+        let inbox = Arc::new(Inbox { told: sender, queued_bytes: Mutex::new(Some(0)) });
+        let filled = Arc::clone(&inbox);
+        let connection = connection_to(service, owner, topic, Traffic::Consumers)?;
+        let member = connection.join(Attached::Consumer, Arc::new(move |told| filled.push(told)))?;
+        let command = |request_id| subscribe_command(topic, options, member.id, request_id);
+        match member.connection.request(command).await {
+            Ok(_) => Ok(RemoteConsumer { member, told, inbox }),
+            Err(ClientError::Topic(TopicError::NotFound)) => Err(LoadError::NotFound(topic.clone()).into()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Cancel-safe.
+    pub(in crate::client) async fn next(&mut self) -> Told {
+        let told = self.told.recv().await.expect("the inbox holds the sender");
+        if let Told::Delivered(delivery) = &told
+            && let Some(bytes) = self.inbox.queued_bytes.lock().as_mut()
+        {
+            *bytes -= delivery.bytes.len();
+        }
+        told
+    }
+
+    pub(in crate::client) fn flow(&self, message_permits: u32) {
+        self.member.connection.send(api::CommandFlow { consumer_id: self.member.id, message_permits }.into());
+    }
+
+    /// The owner answers with `Told::Acknowledged` and this request id.
+    pub(in crate::client) fn acknowledge(&self, acks: Acks, request_id: u64) {
+        let ack_type = if acks.cumulative { AckType::Cumulative } else { AckType::Individual };
+        self.member.connection.send(Command::from(api::CommandAck {
+            consumer_id: self.member.id,
+            ack_type: ack_type.into(),
+            message_id: acks.entries.into_iter().map(message_id).collect(),
+            request_id: Some(request_id),
+            ..Default::default()
+        }));
+    }
+}
+
+fn subscribe_command(
+    topic: &TopicName,
+    options: &ConsumerOptions,
+    consumer_id: u64,
+    request_id: u64,
+) -> Command {
+    let sub_type = match options.kind {
+        SubscriptionType::Exclusive => SubType::Exclusive,
+        SubscriptionType::Shared => SubType::Shared,
+        SubscriptionType::Failover => SubType::Failover,
+        SubscriptionType::KeyShared => SubType::KeyShared,
+    };
+    let initial_position = match options.initial_position {
+        InitialPosition::Latest => command_subscribe::InitialPosition::Latest,
+        InitialPosition::Earliest => command_subscribe::InitialPosition::Earliest,
+    };
+    Command::from(api::CommandSubscribe {
+        topic: topic.to_string(),
+        subscription: options.subscription.clone(),
+        consumer_name: options.consumer_name.clone(),
+        sub_type: sub_type.into(),
+        consumer_id,
+        request_id,
+        durable: Some(options.is_durable),
+        initial_position: Some(initial_position.into()),
+        ..Default::default()
+    })
+}
+
+fn message_id(acked: Acked) -> api::MessageIdData {
+    api::MessageIdData {
+        ledger_id: acked.position.ledger_id.0,
+        entry_id: acked.position.entry_id.0,
+        ack_set: acked.remaining.into_iter().map(u64::cast_signed).collect(),
+        batch_size: acked.batch_size.and_then(|size| size.try_into().ok()),
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use magnetar_broker_topic::Delivery;
+    use magnetar_proto::ids::{EntryId, LedgerId, Position};
+
+    use super::*;
+
+    #[test]
+    fn a_full_inbox_detaches_its_consumer_and_accepts_nothing_more() {
+        let (sender, mut told) = mpsc::unbounded_channel();
+        let inbox = Inbox { told: sender, queued_bytes: Mutex::new(Some(0)) };
+        for size in [QUEUED_BYTES_MAX, 1, 1] {
+            inbox.push(Told::Delivered(Delivery {
+                consumer_id: 0,
+                position: Position::new(LedgerId(0), EntryId(0)),
+                bytes: vec![0; size].into(),
+                partition: None,
+                redelivery_count: 0,
+                ack_set: Vec::new(),
+                epoch: None,
+            }));
+        }
+        assert!(matches!(told.try_recv(), Ok(Told::Delivered(_))));
+        assert!(matches!(told.try_recv(), Ok(Told::Detached { .. })));
+        assert!(told.try_recv().is_err());
+    }
+}

@@ -1,0 +1,161 @@
+//! The relay: producers and consumers of topics that other brokers own.
+//!
+//! The relay is a client of the owner's Pulsar port and logs in with this broker's credentials. It uses standard commands only, so
+//! the owner may run any release. It must never retry by itself: a broken connection detaches its producers and consumers, and
+//! they decide what to send again.
+
+mod connection;
+mod consumer;
+mod output;
+mod producer;
+mod socket;
+mod wire;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use magnetar_broker_topic::{ConnectionId, TopicError};
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+
+use self::connection::Connection;
+pub(super) use self::consumer::RemoteConsumer;
+pub(super) use self::producer::RemoteProducer;
+use super::ClientError;
+use crate::namespace::{Asked, Located, Owner, StoreError};
+use crate::service::BrokerService;
+use crate::service::peers::{PeerClient, TLS_MISMATCH};
+
+/// The number of connections to one broker at which further tenants share theirs.
+const TENANT_CONNECTIONS_MAX: usize = 32;
+
+/// A connection's budget for entries without a receipt is this fraction of the publish budget. It is a budget of its own: if two
+/// brokers filled their publish budgets with entries for each other, neither could accept the other's.
+const BUDGET_DIVISOR: usize = 32;
+
+/// A topic's owner is remembered this long, so that a series of requests costs one lookup.
+const OWNER_TTL: Duration = Duration::from_secs(1);
+const OWNERS_MAX: usize = 4_096;
+
+/// Clients inside the broker are numbered from here. The ids of network connections count up from 0.
+const FIRST_CLIENT_ID: u64 = 1 << 63;
+
+/// The pool of connections to other brokers.
+#[derive(Default)]
+pub(crate) struct Relay {
+    connections: Mutex<HashMap<Lane, Arc<Connection>>>,
+    owners: Mutex<HashMap<TopicName, KnownOwner>>,
+    clients: AtomicU64,
+}
+
+/// An owner stops reading a connection whose entries it throttles. Separate connections keep that from delaying other tenants, and
+/// from delaying acknowledgements.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Lane {
+    address: String,
+    /// `None` for the connection that tenants share when there are too many.
+    tenant: Option<String>,
+    traffic: Traffic,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Traffic {
+    Producers,
+    Consumers,
+}
+
+struct KnownOwner {
+    owner: Owner,
+    expires_at: Duration,
+}
+
+impl Relay {
+    /// Makes the next attempt look the topic up.
+    pub(super) fn forget_owner(&self, topic: &TopicName) {
+        self.owners.lock().remove(topic);
+    }
+
+    fn known_owner(&self, topic: &TopicName, now: Duration) -> Option<Owner> {
+        self.owners.lock().get(topic).filter(|known| now < known.expires_at).map(|known| known.owner.clone())
+    }
+
+    fn remember_owner(&self, topic: &TopicName, owner: Owner, now: Duration) {
+        let mut owners = self.owners.lock();
+        if owners.len() >= OWNERS_MAX {
+            owners.clear();
+        }
+        owners.insert(topic.clone(), KnownOwner { owner, expires_at: now + OWNER_TTL });
+    }
+
+    /// Returns the lane's connection, which may still be connecting.
+    fn connection(&self, peers: &PeerClient, mut lane: Lane, budget_bytes: usize) -> Arc<Connection> {
+        let mut connections = self.connections.lock();
+        if let Some(connection) = connections.get(&lane).filter(|connection| !connection.is_closed()) {
+            return Arc::clone(connection);
+        }
+        connections.retain(|_, connection| !connection.is_closed());
+        if connections.keys().filter(|other| other.address == lane.address).count() >= TENANT_CONNECTIONS_MAX
+        {
+            lane.tenant = None;
+        }
+        let open = |lane: &Lane| {
+            let connection = Arc::new(Connection::new(lane.address.clone(), budget_bytes));
+            tokio::spawn(socket::run(Arc::clone(&connection), peers.clone()));
+            connection
+        };
+        Arc::clone(connections.entry(lane).or_insert_with_key(open))
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        for connection in self.connections.get_mut().values() {
+            connection.close(connection.unreachable("this broker is stopping"));
+        }
+    }
+}
+
+impl BrokerService {
+    /// Returns an id for a producer or consumer inside the broker. No other client has or had it.
+    pub fn new_client_id(&self) -> ConnectionId {
+        ConnectionId(FIRST_CLIENT_ID + self.relay.clients.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Returns the broker that serves the topic, or `None` if it is this one. A bundle without an owner is assigned first.
+    pub(super) async fn relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
+        if self.ownership.is_owned(topic) {
+            return Ok(None);
+        }
+        if let Some(owner) = self.relay.known_owner(topic, self.clock.now()) {
+            return Ok(Some(owner));
+        }
+        let unassigned = || StoreError::Unplaced(format!("no broker serves topic {topic} yet; try again"));
+        let owner = match self.ownership.locate(topic, Asked::default()).await? {
+            Located::Serves(owner) => owner,
+            Located::Ask { .. } => self.serving(topic).await.ok_or_else(unassigned)?,
+        };
+        if owner.broker_url == self.advertised.broker_url {
+            return Ok(None);
+        }
+        self.relay.remember_owner(topic, owner.clone(), self.clock.now());
+        Ok(Some(owner))
+    }
+}
+
+fn connection_to(
+    service: &BrokerService,
+    owner: &Owner,
+    topic: &TopicName,
+    traffic: Traffic,
+) -> Result<Arc<Connection>, ClientError> {
+    let url = if service.peers.uses_tls() {
+        owner.broker_url_tls.as_ref().ok_or_else(|| TopicError::NotAllowed(TLS_MISMATCH.into()))?
+    } else {
+        &owner.broker_url
+    };
+    let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address).to_owned();
+    let lane = Lane { address, tenant: Some(topic.namespace().tenant().to_owned()), traffic };
+    Ok(service.relay.connection(&service.peers, lane, service.config.publish_buffer_bytes / BUDGET_DIVISOR))
+}

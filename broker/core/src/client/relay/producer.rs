@@ -1,0 +1,131 @@
+//! A producer on another broker's topic.
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use bytes::Bytes;
+use magnetar_broker_message::Format;
+use magnetar_broker_topic::{Attached, TopicError};
+use magnetar_common::budget::{ByteBudget, Ticket};
+use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_proto::pulsar::{Command, api};
+
+use super::connection::{Listener, Member};
+use super::{Traffic, connection_to};
+use crate::client::attachment::Incarnation;
+use crate::client::{ClientError, EntrySchema, ProducerOptions};
+use crate::namespace::{LoadError, Owner};
+use crate::service::BrokerService;
+use crate::service::peers::topic_path;
+
+pub(in crate::client) struct RemoteProducer {
+    member: Member,
+    entry_bytes_max: usize,
+}
+
+impl RemoteProducer {
+    /// Returns the producer and the name that the topic knows it by.
+    pub(in crate::client) async fn open(
+        service: &BrokerService,
+        owner: &Owner,
+        topic: &TopicName,
+        options: &ProducerOptions,
+        incarnation: Incarnation,
+        listener: Listener,
+    ) -> Result<(Self, String), ClientError> {
+        if options.format != Format::Pulsar {
+            let reason =
+                "only entries in Pulsar's format can be relayed; send this one to the topic's broker";
+            return Err(TopicError::NotAllowed(reason.into()).into());
+        }
+        // The owner applies the namespace's rule for clients to the subscription in a PRODUCER command.
+        let needs_admin_call =
+            options.subscription.is_some() && !service.may_create_subscription(topic).await?;
+        let schema = declared_schema(service, topic, options.schema).await?;
+        let member =
+            connection_to(service, owner, topic, Traffic::Producers)?.join(Attached::Producer, listener)?;
+        let command = |request_id| {
+            Command::from(api::CommandProducer {
+                topic: topic.to_string(),
+                producer_id: member.id,
+                request_id,
+                producer_name: incarnation.name,
+                user_provided_producer_name: Some(false),
+                epoch: Some(incarnation.epoch),
+                encrypted: Some(options.is_encrypted),
+                schema,
+                initial_subscription_name: options.subscription.clone().filter(|_| !needs_admin_call),
+                ..Default::default()
+            })
+        };
+        let name = match member.connection.request(command).await {
+            Ok(Command::ProducerSuccess(success)) => success.producer_name,
+            Ok(_) => return Err(member.connection.unreachable("it did not answer PRODUCER")),
+            Err(ClientError::Topic(TopicError::NotFound)) => {
+                return Err(LoadError::NotFound(topic.clone()).into());
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(subscription) = options.subscription.as_ref().filter(|_| needs_admin_call) {
+            create_subscription(service, owner, topic, subscription).await?;
+        }
+        let entry_bytes_max = member.connection.message_bytes_max();
+        Ok((RemoteProducer { member, entry_bytes_max }, name))
+    }
+
+    pub(in crate::client) fn budget(&self) -> &ByteBudget {
+        &self.member.connection.budget
+    }
+
+    /// Queues an entry. One that is too large is refused here, because the owner would close the connection for all its producers.
+    pub(in crate::client) fn send(
+        &self,
+        sequence_id: u64,
+        entry: Bytes,
+        ticket: Arc<Ticket>,
+    ) -> Result<(), ClientError> {
+        if entry.len() > self.entry_bytes_max {
+            return Err(ClientError::TooLarge { bytes: entry.len(), bytes_max: self.entry_bytes_max });
+        }
+        let command = api::CommandSend { producer_id: self.member.id, sequence_id, ..Default::default() };
+        self.member.connection.send_entry(command.into(), entry, ticket);
+        Ok(())
+    }
+
+    pub(in crate::client) async fn close(self) {
+        self.member.close().await;
+    }
+}
+
+/// Returns the schema for the PRODUCER command. An owner that enforces a schema refuses a command without one, also if the entries
+/// have passed the schema policies on this broker. Naming a schema that the topic already has changes nothing there.
+async fn declared_schema(
+    service: &BrokerService,
+    topic: &TopicName,
+    entries: EntrySchema,
+) -> Result<Option<api::Schema>, ClientError> {
+    if entries == EntrySchema::Absent || !service.policies.schema_rule(topic).await?.enforced {
+        return Ok(None);
+    }
+    Ok(service.schemas.latest(topic).await?.map(|(_, latest)| latest.schema))
+}
+
+async fn create_subscription(
+    service: &BrokerService,
+    owner: &Owner,
+    topic: &TopicName,
+    subscription: &str,
+) -> Result<(), ClientError> {
+    const EARLIEST: &str = r#"{"ledgerId":-1,"entryId":-1}"#;
+    const EXISTS: u16 = 409;
+    let path = format!("{}/subscription/{}", topic_path(topic), encode(subscription));
+    let answer = service.call_broker(owner, Method::PUT, &path, EARLIEST).await;
+    let answer = answer.map_err(|error| TopicError::NotReady(error.to_string()))?;
+    if answer.is_success() || answer.status == EXISTS {
+        return Ok(());
+    }
+    let reason =
+        format!("could not create subscription {subscription}: {}", String::from_utf8_lossy(&answer.body));
+    Err(if answer.status >= 500 { TopicError::NotReady(reason) } else { TopicError::NotAllowed(reason) }
+        .into())
+}

@@ -1,0 +1,184 @@
+//! The task of one relay connection: it logs in, writes the queued frames, reads the answers, and detects a dead owner.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use magnetar_broker_topic::TopicError;
+use magnetar_common::net::{ReadHalf, WriteHalf, vectored};
+use magnetar_proto::pulsar::frame::{Decoder, Frame};
+use magnetar_proto::pulsar::{Command, api};
+use tokio::io::AsyncReadExt;
+
+use super::connection::Connection;
+use super::output::Output;
+use super::wire;
+use crate::client::ClientError;
+use crate::service::peers::PeerClient;
+
+/// The owner shows this in the statistics of relayed producers and consumers.
+const CLIENT_VERSION: &str = concat!("Magnetar-relay-", env!("CARGO_PKG_VERSION"));
+const PROTOCOL_VERSION: i32 = 21;
+
+/// The timeout for connecting, the TLS handshake and the login together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const TICK: Duration = Duration::from_secs(5);
+
+/// The owner counts as dead after this many ticks without a byte. An owner that has paused reading still pings every 10 s.
+const SILENT_TICKS_MAX: u32 = 4;
+
+/// An unused connection is closed after one or two periods of this many ticks.
+const IDLE_TICKS: u32 = 6;
+
+/// A stored entry can exceed the limit for messages: it may be a dead letter, a converted Kafka batch, or older than the limit.
+const FRAME_BYTES_MAX: usize = 128 << 20;
+
+/// Runs until the connection fails or is closed.
+pub(super) async fn run(connection: Arc<Connection>, peers: PeerClient) {
+    let Err(error) = serve(&connection, &peers).await;
+    tracing::debug!(broker = connection.address, %error, "a relay connection has ended");
+    connection.close(error);
+}
+
+async fn serve(connection: &Connection, peers: &PeerClient) -> Result<Infallible, ClientError> {
+    let silent_ticks = AtomicU32::new(0);
+    let (reader, writer) = tokio::select! {
+        connected = connect(connection, peers, &silent_ticks) => connected?,
+        () = peers.environment.clock.sleep(CONNECT_TIMEOUT) => {
+            return Err(connection.unreachable("the connection timed out"));
+        }
+    };
+    tokio::select! {
+        end = read(connection, peers, reader) => end,
+        end = write(connection, writer) => end,
+        end = keep_alive(connection, peers, &silent_ticks) => end,
+    }
+}
+
+async fn connect<'a>(
+    connection: &'a Connection,
+    peers: &PeerClient,
+    silent_ticks: &'a AtomicU32,
+) -> Result<(Reader<'a>, WriteHalf), ClientError> {
+    let login = login(peers)?;
+    let stream = peers.connect(&connection.address).await.map_err(|error| connection.unreachable(error))?;
+    let mut reader = Reader { connection, half: stream.reader, buffer: BytesMut::new(), silent_ticks };
+    let mut writer = stream.writer;
+    let mut output = Output::default();
+    output.push(Command::from(api::CommandConnect {
+        client_version: CLIENT_VERSION.into(),
+        protocol_version: Some(PROTOCOL_VERSION),
+        auth_method_name: login.auth_method_name,
+        auth_data: login.auth_data,
+        ..Default::default()
+    }));
+    let written = vectored::write_all(&mut writer, &mut output.slices()).await;
+    written.map_err(|error| connection.unreachable(error))?;
+    match reader.next().await?.command {
+        Command::Connected(connected) => connection.on_connected(&connected),
+        Command::Error(error) => {
+            let reason =
+                format!("broker {} refused this broker's login: {}", connection.address, error.message);
+            return Err(wire::topic_error(error.error(), reason).into());
+        }
+        _ => return Err(connection.unreachable("it did not answer CONNECT")),
+    }
+    Ok((reader, writer))
+}
+
+/// Reads this broker's credentials from their file, which may have been renewed.
+fn login(peers: &PeerClient) -> Result<api::AuthData, ClientError> {
+    let unreadable =
+        |error| TopicError::NotAllowed(format!("cannot read this broker's credentials: {error}"));
+    let credentials = peers.credentials.read().map_err(unreadable)?;
+    let (method, data) = credentials.method();
+    Ok(api::AuthData { auth_method_name: Some(method.into()), auth_data: Some(Bytes::copy_from_slice(data)) })
+}
+
+struct Reader<'a> {
+    connection: &'a Connection,
+    half: ReadHalf,
+    buffer: BytesMut,
+    silent_ticks: &'a AtomicU32,
+}
+
+impl Reader<'_> {
+    async fn next(&mut self) -> Result<Frame, ClientError> {
+        let connection = self.connection;
+        loop {
+            let decoded = Decoder::new(FRAME_BYTES_MAX).decode(&mut self.buffer);
+            if let Some(frame) = decoded.map_err(|error| connection.unreachable(error))? {
+                return Ok(frame);
+            }
+            if self.half.read_buf(&mut self.buffer).await.map_err(|error| connection.unreachable(error))? == 0
+            {
+                return Err(connection.unreachable("it closed the connection"));
+            }
+            self.silent_ticks.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
+async fn read(
+    connection: &Connection,
+    peers: &PeerClient,
+    mut reader: Reader<'_>,
+) -> Result<Infallible, ClientError> {
+    loop {
+        let Frame { command, payload } = reader.next().await?;
+        match command {
+            Command::Ping(_) => connection.send(api::CommandPong {}.into()),
+            Command::AuthChallenge(_) => connection.send(Command::from(api::CommandAuthResponse {
+                client_version: Some(CLIENT_VERSION.into()),
+                response: Some(login(peers)?),
+                protocol_version: Some(PROTOCOL_VERSION),
+            })),
+            Command::Success(api::CommandSuccess { request_id, .. })
+            | Command::ProducerSuccess(api::CommandProducerSuccess { request_id, .. }) => {
+                connection.on_answer(request_id, Ok(command));
+            }
+            Command::Error(error) => connection.on_answer(error.request_id, Err(wire::request_error(error))),
+            other => {
+                if let Some((member, told)) = wire::told(other, payload) {
+                    connection.on_told(member, told);
+                }
+            }
+        }
+    }
+}
+
+/// Writes everything that was queued during the previous write at once.
+async fn write(connection: &Connection, mut writer: WriteHalf) -> Result<Infallible, ClientError> {
+    let mut output = Output::default();
+    loop {
+        connection.take_output(&mut output).await?;
+        let written = vectored::write_all(&mut writer, &mut output.slices()).await;
+        written.map_err(|error| connection.unreachable(error))?;
+        output.clear();
+    }
+}
+
+async fn keep_alive(
+    connection: &Connection,
+    peers: &PeerClient,
+    silent_ticks: &AtomicU32,
+) -> Result<Infallible, ClientError> {
+    loop {
+        for _ in 0..IDLE_TICKS {
+            peers.environment.clock.sleep(TICK).await;
+            // The writer cannot notice a close while it waits for the socket.
+            if connection.is_closed() {
+                return Err(ClientError::Detached);
+            }
+            match silent_ticks.fetch_add(1, Ordering::Relaxed) + 1 {
+                1 => {}
+                SILENT_TICKS_MAX => return Err(connection.unreachable("it does not answer pings")),
+                _ => connection.send(api::CommandPing {}.into()),
+            }
+        }
+        connection.close_if_unused();
+    }
+}

@@ -1,0 +1,99 @@
+//! Translates the owner's commands into the values that a local topic reports. No IO.
+
+use bytes::Bytes;
+use magnetar_broker_topic::{AckError, Attached, Delivery, Receipt, Told, TopicError};
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::pulsar::Command;
+use magnetar_proto::pulsar::api::{self, ServerError};
+
+use crate::client::ClientError;
+
+/// Returns the id of the producer or consumer that a command is for, and what it reports. Other commands return `None`.
+pub(super) fn told(command: Command, payload: Option<Bytes>) -> Option<(u64, Told)> {
+    Some(match command {
+        Command::SendReceipt(receipt) => {
+            let producer_id = receipt.producer_id;
+            let receipt = Receipt {
+                producer_id,
+                sequence_id: receipt.sequence_id,
+                highest_sequence_id: None,
+                position: receipt.message_id.as_ref().and_then(position),
+                index: None,
+            };
+            (producer_id, Told::Receipt(receipt))
+        }
+        Command::SendError(refusal) => {
+            let api::CommandSendError { producer_id, sequence_id, .. } = refusal;
+            let error = topic_error(refusal.error(), refusal.message);
+            (producer_id, Told::Refused { producer_id, sequence_id, error })
+        }
+        Command::CloseProducer(api::CommandCloseProducer { producer_id, .. }) => {
+            (producer_id, Told::Detached { attached: Attached::Producer(producer_id), next: None })
+        }
+        Command::CloseConsumer(api::CommandCloseConsumer { consumer_id, .. }) => {
+            (consumer_id, Told::Detached { attached: Attached::Consumer(consumer_id), next: None })
+        }
+        Command::Message(message) => {
+            let delivery = Delivery {
+                consumer_id: message.consumer_id,
+                position: position(&message.message_id)?,
+                bytes: payload.unwrap_or_default(),
+                partition: message.message_id.partition.filter(|partition| *partition >= 0),
+                redelivery_count: message.redelivery_count(),
+                ack_set: message.ack_set.iter().map(|word| word.cast_unsigned()).collect(),
+                epoch: message.consumer_epoch,
+            };
+            (message.consumer_id, Told::Delivered(delivery))
+        }
+        Command::AckResponse(response) => {
+            let consumer_id = response.consumer_id;
+            let outcome = match response.error.map(|_| response.error()) {
+                None => Ok(()),
+                Some(ServerError::ConsumerNotFound) => Err(AckError::Gone),
+                Some(ServerError::PersistenceError) => Err(AckError::NotDurable(response.message().into())),
+                Some(_) => Err(AckError::NotAllowed(response.message().into())),
+            };
+            (consumer_id, Told::Acknowledged { consumer_id, request_id: response.request_id?, outcome })
+        }
+        _ => return None,
+    })
+}
+
+pub(super) fn request_error(error: api::CommandError) -> ClientError {
+    match error.error() {
+        ServerError::IncompatibleSchema => ClientError::SchemaRequired,
+        code => topic_error(code, error.message).into(),
+    }
+}
+
+/// Returns the error that the owner's topic most likely raised. Several errors share a code.
+pub(super) fn topic_error(code: ServerError, message: String) -> TopicError {
+    // These variants add the prefix again when they are displayed.
+    let without = |prefix: &str| message.strip_prefix(prefix).unwrap_or(&message).to_owned();
+    match code {
+        ServerError::ServiceNotReady | ServerError::TooManyRequests => TopicError::NotReady(message),
+        ServerError::TopicNotFound => TopicError::NotFound,
+        ServerError::TopicTerminatedError => TopicError::Terminated,
+        ServerError::ProducerBusy => TopicError::ProducerBusy { message, holder: None },
+        ServerError::ProducerFenced => TopicError::ProducerFenced(message),
+        ServerError::ConsumerBusy => TopicError::ConsumerBusy { message, holder: None },
+        ServerError::ConsumerAssignError => TopicError::ConsumerAssign(message),
+        ServerError::ProducerBlockedQuotaExceededError => TopicError::BacklogFull { message, hold: true },
+        ServerError::ProducerBlockedQuotaExceededException => {
+            TopicError::BacklogFull { message, hold: false }
+        }
+        ServerError::PersistenceError => TopicError::Persistence(without("storage: ")),
+        ServerError::MetadataError if message.starts_with("metadata") => {
+            TopicError::Metadata(without("metadata: "))
+        }
+        ServerError::MetadataError | ServerError::ChecksumError => TopicError::Invalid(message),
+        _ => TopicError::NotAllowed(message),
+    }
+}
+
+/// Returns `None` for the id (-1, -1), with which a topic confirms a duplicate.
+fn position(id: &api::MessageIdData) -> Option<Position> {
+    let ledger_id = LedgerId::from_wire(id.ledger_id.cast_signed())?;
+    let entry_id = EntryId::from_wire(id.entry_id.cast_signed())?;
+    Some(Position { ledger_id, entry_id })
+}
