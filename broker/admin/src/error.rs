@@ -9,6 +9,7 @@ use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_core::service::peers::{PeerAnswer, Unreachable};
 use magnetar_broker_core::service::{ListError, TooManySearches};
+use magnetar_broker_core::session::Ended;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
@@ -134,6 +135,16 @@ impl From<Denied> for AdminError {
         match error {
             Denied::Forbidden { .. } => Self::new(StatusCode::FORBIDDEN, error.to_string()),
             Denied::Unknown(error) => error.into(),
+        }
+    }
+}
+
+impl From<Ended> for AdminError {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Expired => Self::new(StatusCode::UNAUTHORIZED, ended.to_string()),
+            Ended::Rejected(rejected) => rejected.into(),
+            Ended::Revoked(denied) => denied.into(),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! The check point of the REST, in front of every handler, redirect and fallback; and the audit of what passes it.
+//! Logs in the caller of every HTTP request and checks its permission, in front of every handler, redirect and fallback.
+//!
+//! Each request is a [`Session`] of its own. A read ends with its session. A change runs to its end and is written to the audit log.
 
 use std::sync::Arc;
 
@@ -8,22 +10,20 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use magnetar_broker_core::access::{Caller, Login, Permission, Scope, Subscriptions, audit};
+use magnetar_broker_core::access::{Login, Permission, Scope, Subscriptions, audit};
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::ORIGINAL_PRINCIPAL;
+use magnetar_broker_core::session::{Permit, Renewal, Session};
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
 use super::routes::{Need, Needs};
+use super::streaming;
 
-/// When the caller's credentials end, in ms since 1970: an answer that is streamed must end then.
-#[derive(Clone, Copy)]
-pub(super) struct Expiry(pub(super) Option<u64>);
-
-/// Handlers find the [`Caller`] and its [`Expiry`] among the request's extensions.
+/// Handlers find the [`Caller`](magnetar_broker_core::access::Caller) among the request's extensions.
 pub(super) async fn check(
     State((service, needs)): State<(Arc<BrokerService>, Arc<Needs>)>,
     request: Request,
@@ -39,7 +39,7 @@ pub(super) async fn check(
 }
 
 async fn pass(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     needs: &Needs,
     link: &Link,
     request: Request,
@@ -48,22 +48,37 @@ async fn pass(
     let (mut head, body) = request.into_parts();
     let route = head.extensions.get::<MatchedPath>().cloned();
     let route = route.as_ref().map_or("", MatchedPath::as_str);
-    let (need, call) = (need(needs, route, &head.method), described(&head, route));
-    let caller = admit(service, link, need, route, &mut head).await.inspect_err(|error| {
+    let need = need(needs, route, &head.method);
+    let call = described(&head, route);
+    let admitted = admit(service, link, need, route, &mut head).await.inspect_err(|error| {
         tracing::info!(from = link.peer, call, reason = error.to_string(), "refused a call");
     })?;
-    let is_change =
-        !head.method.is_safe() && !matches!(need, Need::Login | Need::Lookup | Need::Publish | Need::Broker);
+    let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
+    let is_read = head.method.is_safe();
     head.extensions.insert(caller.clone());
     let handling = next.run(Request::from_parts(head, body));
-    if !is_change {
-        return Ok(handling.await);
-    }
-    let (response, written) = recording(handling).await;
-    if !response.status().is_redirection() {
-        audit::log(&caller, &link.peer, &call, response.status().as_str(), &written);
-    }
-    Ok(response)
+    let Some(Admitted { session, permit }) = admitted else { return Ok(handling.await) };
+    let response = if is_read {
+        tokio::select! {
+            biased;
+            response = handling => response,
+            ended = session.ended(Renewal::Unsupported) => return Err(ended.into()),
+        }
+    } else if matches!(need, Need::Login | Need::Lookup | Need::Publish | Need::Broker) {
+        handling.await
+    } else {
+        let (response, written) = recording(handling).await;
+        if !response.status().is_redirection() {
+            audit::log(&caller, &link.peer, &call, response.status().as_str(), &written);
+        }
+        response
+    };
+    Ok(if service.access.is_on() { streaming::end_with_session(response, session, permit) } else { response })
+}
+
+struct Admitted {
+    session: Session,
+    permit: Permit,
 }
 
 fn need(needs: &Needs, route: &str, method: &Method) -> Need {
@@ -76,15 +91,16 @@ fn need(needs: &Needs, route: &str, method: &Method) -> Need {
     }
 }
 
+/// Returns `None` for a route that is open to all.
 async fn admit(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     link: &Link,
     need: Need,
     route: &str,
     head: &mut Parts,
-) -> AdminResult<Caller> {
+) -> AdminResult<Option<Admitted>> {
     if need == Need::Public {
-        return Ok(Caller::default());
+        return Ok(None);
     }
     // A browser would lend its certificate, or its place in the network, to any page that it shows.
     let site = head.headers.get("sec-fetch-site");
@@ -99,14 +115,15 @@ async fn admit(
         .get(ORIGINAL_PRINCIPAL)
         .map(|role| String::from_utf8_lossy(role.as_bytes()).into_owned());
     let login = Login { credentials: Credentials::of_headers(&head.headers), original };
-    let (caller, expires_ms) = service.access.admit(&login, link).await?;
-    head.extensions.insert(Expiry(expires_ms));
-    if service.access.is_on()
-        && let Some(permission) = permission(need, route, head).await?
-    {
-        service.access.check(&caller, &permission).await?;
-    }
-    Ok(caller)
+    let session = Session::login(service, login, link).await?;
+    let permission = match permission(need, route, head).await {
+        Ok(permission) => permission,
+        Err(error) if service.access.is_on() => return Err(error),
+        // Without authentication, the handler reports an invalid name.
+        Err(_) => None,
+    };
+    let permit = session.permit(Vec::from_iter(permission)).await?;
+    Ok(Some(Admitted { session, permit }))
 }
 
 /// Names are read by the extractors that handlers use, so that both mean the same.

@@ -53,6 +53,7 @@ mod scalable;
 mod scalable_stats;
 mod schemas;
 mod similar;
+mod streaming;
 mod subscription_changes;
 mod subscriptions;
 pub mod survey;

@@ -15,4 +15,5 @@ pub mod namespace;
 pub mod protocol;
 pub mod scalable;
 pub mod service;
+pub mod session;
 pub mod unloaded;

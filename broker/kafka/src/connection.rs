@@ -7,27 +7,21 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use magnetar_broker_core::access::Login;
 use magnetar_broker_core::service;
 use magnetar_common::budget::Ticket;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream, vectored};
 use magnetar_common::shutdown::Signal;
 use magnetar_proto::kafka::frame::{Header, LENGTH_BYTES, RequestError};
-use magnetar_proto::kafka::messages::{
-    api_versions_response, sasl_authenticate_request, sasl_authenticate_response, sasl_handshake_request,
-    sasl_handshake_response,
-};
-use magnetar_proto::kafka::{Api, Code, ProtocolError, produce, text};
+use magnetar_proto::kafka::messages::api_versions_response;
+use magnetar_proto::kafka::{Api, Code, ProtocolError, produce};
 use tokio::io::AsyncReadExt;
 
-use super::context::Context;
 use super::fetch::Fetching;
+use super::login::Authentication;
 use super::produce::Producing;
-use super::refusal::{Refusal, told};
-use super::sasl::{Claim, MECHANISMS, Mechanism};
 use super::{Front, NAMED_MAX};
 
 /// Of a frame: a stranger's, in which the longest token fits; a Produce, as in Kafka; any other, which takes up to forty times
@@ -95,14 +89,13 @@ pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadlin
         producing: Producing::new(link.peer.clone()),
         fetching: Fetching::default(),
         heard_at: service.clock.now(),
+        authentication: Authentication::new(Arc::clone(&front), link.clone(), closed.clone()),
         link: link.clone(),
         front,
         stream,
         buffer: BytesMut::new(),
         large_frame: None,
         out: BytesMut::new(),
-        sasl: None,
-        admitted: None,
     };
     let end = tokio::select! {
         biased;
@@ -129,10 +122,7 @@ struct Connection {
     heard_at: Duration,
     /// Answers that have not left yet.
     out: BytesMut,
-    /// After a handshake; with whether its message comes as a bare frame, as in version 0.
-    sasl: Option<(Mechanism, bool)>,
-    /// With the end of its credentials, in ms since 1970.
-    admitted: Option<(Arc<Context>, Option<u64>)>,
+    authentication: Authentication,
     producing: Producing,
     fetching: Fetching,
 }
@@ -194,7 +184,7 @@ impl Connection {
             let max = match i16::from_be_bytes([key, key_low]) {
                 _ if !self.link.admitted.is_given() && size > STRANGER_BYTES_MAX => {
                     // A client with a certificate need not sign in.
-                    self.context().await?;
+                    self.authentication.context().await?;
                     return Box::pin(self.take_frame()).await;
                 }
                 key if key == Api::Produce as i16 => PRODUCE_BYTES_MAX,
@@ -225,18 +215,16 @@ impl Connection {
     }
 
     async fn on_frame(&mut self, mut frame: Bytes) -> Result<(), End> {
-        if let Some((mechanism, _)) = self.sasl.take_if(|(_, is_bare)| *is_bare) {
-            self.sign_in(mechanism, &frame).await.map_err(|refusal| End::Refused(refusal.message))?;
-            self.out.put_u32(0);
-            return Ok(());
+        if let Some(mechanism) = self.authentication.take_bare_mechanism() {
+            return self.authentication.on_bare_message(mechanism, &frame, &mut self.out).await;
         }
         let (header, versions) = match Header::read(&mut frame) {
             Err(RequestError::LaterApiVersions(header)) => (header, Code::UnsupportedVersion),
             header => (header?, Code::None),
         };
         if header.api == Api::Produce {
-            let (context, request) =
-                (self.context().await?, produce::read(frame, header.version, NAMED_MAX)?);
+            let context = self.authentication.context().await?;
+            let request = produce::read(frame, header.version, NAMED_MAX)?;
             self.producing.produce(&context, header, request).await;
             return Ok(());
         }
@@ -250,14 +238,18 @@ impl Connection {
         self.flush().await?;
         match header.api {
             Api::ApiVersions => self.on_versions(&header, versions),
-            Api::SaslHandshake => self.on_handshake(&header, frame),
-            Api::SaslAuthenticate => self.on_authenticate(&header, frame).await,
+            Api::SaslHandshake => self.authentication.on_handshake(&header, frame, &mut self.out),
+            Api::SaslAuthenticate => self.authentication.on_authenticate(&header, frame, &mut self.out).await,
             Api::Fetch => {
-                let context = self.context().await?;
+                let context = self.authentication.context().await?;
                 let (slices, _ticket) = self.fetching.fetch(&context, &header, frame).await?;
                 self.write(&slices).await
             }
-            _ => Box::pin(self.context().await?.answer(&header, frame, &mut self.out)).await,
+            _ => {
+                let context = self.authentication.context().await?;
+                let _deferred = self.authentication.defer_close();
+                Box::pin(context.answer(&header, frame, &mut self.out)).await
+            }
         }
     }
 
@@ -275,80 +267,6 @@ impl Connection {
             ..Default::default()
         };
         Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)
-    }
-
-    fn on_handshake(&mut self, header: &Header, mut body: Bytes) -> Result<(), End> {
-        let wanted =
-            sasl_handshake_request::SaslHandshakeRequestData::read(&mut body, header.version)?.mechanism;
-        let found = MECHANISMS.iter().find(|(name, _)| *name == wanted.as_str());
-        self.sasl = found.map(|(_, mechanism)| (*mechanism, header.version == 0));
-        let response = sasl_handshake_response::SaslHandshakeResponseData {
-            error_code: if found.is_some() { Code::None } else { Code::UnsupportedSaslMechanism }.code(),
-            mechanisms: MECHANISMS.map(|(name, _)| text(name)).into(),
-            ..Default::default()
-        };
-        Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)
-    }
-
-    async fn on_authenticate(&mut self, header: &Header, mut body: Bytes) -> Result<(), End> {
-        let message =
-            sasl_authenticate_request::SaslAuthenticateRequestData::read(&mut body, header.version)?
-                .auth_bytes;
-        let outcome = match self.sasl.take() {
-            Some((mechanism, _)) => self.sign_in(mechanism, &message).await,
-            None => Err(Refusal::new(Code::IllegalSaslState, "SaslAuthenticate comes after SaslHandshake")),
-        };
-        let (error_code, error_message) = told(&outcome);
-        let expires_ms =
-            self.admitted.as_ref().and_then(|(_, expires_ms)| *expires_ms).filter(|_| outcome.is_ok());
-        let lifetime = expires_ms
-            .map_or(0, |at| at.saturating_sub(self.front.service.clock.unix_ms()).clamp(1, 1 << 40));
-        let response = sasl_authenticate_response::SaslAuthenticateResponseData {
-            error_code,
-            error_message,
-            session_lifetime_ms: lifetime.cast_signed(),
-            ..Default::default()
-        };
-        header.answer(&mut self.out, |out, version| response.write(out, version))?;
-        outcome.map_err(|refusal| End::Refused(refusal.message))
-    }
-
-    async fn sign_in(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), Refusal> {
-        let admitted = async { self.admit(mechanism.read(message)?).await };
-        admitted.await.map_err(|reason| Refusal::new(Code::SaslAuthenticationFailed, reason))
-    }
-
-    /// A connection may renew its credentials, but not become another's.
-    async fn admit(&mut self, Claim { credentials, namespace }: Claim) -> Result<(), String> {
-        let (front, link) = (Arc::clone(&self.front), self.link.clone());
-        let admitted = front.service.access.admit(&Login { credentials, original: None }, &link).await;
-        let (caller, expires_ms) = admitted.map_err(|rejected| rejected.to_string())?;
-        let namespace = namespace.unwrap_or_else(|| front.config.namespace.clone());
-        if self
-            .admitted
-            .as_ref()
-            .is_some_and(|(known, _)| known.caller != caller || known.namespace != namespace)
-        {
-            return Err("renewed credentials must be of the same role and namespace".into());
-        }
-        self.admitted = Some((
-            Arc::new(Context { service: Arc::clone(&front.service), front, link, caller, namespace }),
-            expires_ms,
-        ));
-        Ok(())
-    }
-
-    /// A client that has not signed in is known by its certificate, or is anonymous.
-    async fn context(&mut self) -> Result<Arc<Context>, End> {
-        if self.admitted.is_none() {
-            self.admit(Claim::default()).await.map_err(End::Refused)?;
-        }
-        match self.admitted.as_ref().expect("it was admitted") {
-            (_, Some(expires_ms)) if *expires_ms <= self.front.service.clock.unix_ms() => {
-                Err(End::Refused("its credentials have expired".into()))
-            }
-            (context, _) => Ok(Arc::clone(context)),
-        }
     }
 
     async fn flush(&mut self) -> Result<(), End> {

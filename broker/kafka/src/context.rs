@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Caller, Denied, Permission, Scope, Subscriptions, audit};
+use magnetar_broker_core::access::{Denied, Permission, Scope, Subscriptions, audit};
 use magnetar_broker_core::namespace::{LoadError, Purpose, recording};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::session::Session;
 use magnetar_broker_topic::Handle;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -29,7 +30,7 @@ pub(super) struct Context {
     pub(super) front: Arc<Front>,
     pub(super) service: Arc<BrokerService>,
     pub(super) link: Link,
-    pub(super) caller: Caller,
+    pub(super) session: Session,
     /// Of its groups, and of the topics that it names without one.
     pub(super) namespace: NamespaceName,
 }
@@ -41,6 +42,17 @@ pub(super) enum Use {
     Produce,
     Consume,
     Administer,
+}
+
+impl Use {
+    fn permission(self, topic: TopicName) -> Permission {
+        match self {
+            Use::See => Permission::Lookup(Scope::Topic(topic)),
+            Use::Produce => Permission::Produce(Scope::Topic(topic)),
+            Use::Consume => Permission::Consume(Scope::Topic(topic), Subscriptions::None),
+            Use::Administer => Permission::Administer(topic.namespace().tenant().into()),
+        }
+    }
 }
 
 /// A partition that a connection may use, and has in memory.
@@ -63,7 +75,7 @@ impl Context {
     }
 
     pub(super) async fn check(&self, permission: Permission, refused: Code) -> Result<(), Refusal> {
-        self.service.access.check(&self.caller, &permission).await.map_err(|denied| match denied {
+        self.session.check(&permission).await.map_err(|denied| match denied {
             Denied::Forbidden { .. } => Refusal::new(refused, denied),
             Denied::Unknown(error) => Refusal::new(TRY_AGAIN, error),
         })
@@ -73,14 +85,7 @@ impl Context {
         if matches!(to, Use::Produce | Use::Administer) && *topic.namespace() == groups_namespace() {
             return Err(Refusal::new(Code::InvalidTopicException, "this namespace is for brokers alone"));
         }
-        let scope = Scope::Topic(topic.clone());
-        let permission = match to {
-            Use::See => Permission::Lookup(scope),
-            Use::Produce => Permission::Produce(scope),
-            Use::Consume => Permission::Consume(scope, Subscriptions::None),
-            Use::Administer => Permission::Administer(topic.namespace().tenant().into()),
-        };
-        self.check(permission, Code::TopicAuthorizationFailed).await
+        self.check(to.permission(topic.clone()), Code::TopicAuthorizationFailed).await
     }
 
     /// A topic that exists, as it was at most `age_max` ago. The right comes first: a stranger learns nothing of what there is.
@@ -154,18 +159,12 @@ impl Context {
         }
     }
 
-    /// Checks the right again if policies have changed, and tells whether they have. What is open goes on while they cannot be read.
+    /// Checks the permission on an open partition again if policies have changed, and returns whether they have.
     pub(super) async fn recheck(&self, opened: &mut Opened, to: Use) -> Result<bool, Refusal> {
-        let changes = self.service.policies.changes().count();
-        if opened.checked == changes {
-            return Ok(false);
-        }
-        match self.check_topic(&opened.topic.without_partition(), to).await {
-            Ok(()) => opened.checked = changes,
-            Err(refusal) if refusal.code == TRY_AGAIN => {}
-            Err(refusal) => return Err(refusal),
-        }
-        Ok(opened.checked == changes)
+        let topic = &opened.topic;
+        let rechecked =
+            self.session.recheck(&mut opened.checked, || to.permission(topic.without_partition()));
+        rechecked.await.map_err(|denied| Refusal::new(Code::TopicAuthorizationFailed, denied))
     }
 
     /// A group is to its namespace what a subscription of that name is.
@@ -213,7 +212,7 @@ impl Context {
         let code = outcome.as_ref().map_or_else(|refusal| format!("{:?}", refusal.code), |_| "done".into());
         let name = &name[..name.floor_char_boundary(GROUP_BYTES_MAX)];
         audit::log(
-            &self.caller,
+            self.session.caller(),
             &self.link.peer,
             &format!("kafka {request} {name} in {}", self.namespace),
             &code,

@@ -13,6 +13,7 @@ mod context;
 mod fetch;
 mod group_requests;
 mod groups;
+mod login;
 mod metadata;
 mod nodes;
 mod offsets;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt};
 use magnetar_common::topic_name::TopicName;
@@ -16,7 +16,7 @@ use super::{Browser, Wanted, missing, partition_of};
 use crate::browse::{Id, Line, Page, Progress, Query, Search};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::Topic;
-use crate::guard::Expiry;
+use crate::streaming::ErrorTrailer;
 use crate::targets;
 
 /// Between two looks for new messages, two tries, and two lines of progress.
@@ -27,7 +27,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) async fn messages(
     browser: Browser,
-    Extension(expiry): Extension<Expiry>,
     Topic(topic): Topic,
     Wanted(mut query): Wanted,
 ) -> AdminResult<Response> {
@@ -54,7 +53,6 @@ pub(super) async fn messages(
     merge.begin(partitions.len());
     let mut lines = Lines {
         browser,
-        expiry,
         topic,
         partitions,
         query,
@@ -72,12 +70,18 @@ pub(super) async fn messages(
     lines.fill(&mut first).await?;
     lines.patience = PATIENCE;
     let chunks = stream::iter([first]).chain(stream::unfold(lines, Lines::next)).map(Ok::<_, Infallible>);
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(chunks)).into_response())
+    let content_type = [(header::CONTENT_TYPE, "application/x-ndjson")];
+    Ok((content_type, Extension(ErrorTrailer(error_line)), Body::from_stream(chunks)).into_response())
+}
+
+fn error_line(reason: String) -> Vec<u8> {
+    let mut line = serde_json::to_vec(&Line::Error(reason)).expect("a string can be serialized");
+    line.push(b'\n');
+    line
 }
 
 struct Lines {
     browser: Browser,
-    expiry: Expiry,
     topic: TopicName,
     partitions: Vec<TopicName>,
     /// Its limit counts down.
@@ -147,19 +151,18 @@ impl Lines {
         self.browser.service.clock.sleep(PAUSE).await;
         // Of a partition that is added meanwhile all messages are new.
         (self.query.last, self.query.since, self.others_since) = (None, None, None);
-        self.partitions = targets::of_topic(&self.browser.service, &self.topic).await?;
+        match targets::of_topic(&self.browser.service, &self.topic).await {
+            Ok(partitions) => self.partitions = partitions,
+            // The known partitions are followed while the metadata store is unavailable.
+            Err(error) if error.is_transient() => {}
+            Err(error) => return Err(error),
+        }
         self.merge.begin(self.partitions.len());
         Ok(())
     }
 
     async fn read(&mut self, partition: &TopicName, next: Option<Id>) -> AdminResult<Page> {
         let service = &self.browser.service;
-        if self.expiry.0.is_some_and(|at| at <= service.clock.unix_ms()) {
-            return Err(AdminError::new(
-                StatusCode::UNAUTHORIZED,
-                "the credentials have expired; go on with new ones",
-            ));
-        }
         let start = Id {
             position: Position::new(LedgerId(0), EntryId::ZERO),
             partition: partition.partition(),

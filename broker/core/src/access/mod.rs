@@ -1,7 +1,7 @@
-//! The check point: who is calling, and whether they may do what they ask for. The default is no.
+//! Authentication and authorization: who is calling, and whether the caller has a [`Permission`]. The default is to refuse.
 //!
-//! Every front has its callers admitted here, and asks for a [`Permission`] before a handler runs. It must never know of commands or
-//! paths.
+//! Protocol handlers use this module through a session, which also repeats the checks while a connection is open. This module must
+//! never know commands or paths.
 
 pub mod audit;
 mod permission;

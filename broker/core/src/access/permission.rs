@@ -38,6 +38,18 @@ pub enum Subscriptions {
 }
 
 impl Permission {
+    /// Returns the tenant to which the permission applies, unless it applies to the whole cluster.
+    pub fn tenant(&self) -> Option<&str> {
+        match self {
+            Self::Superuser | Self::Metrics => None,
+            Self::Administer(tenant) => Some(tenant),
+            Self::Lookup(scope) | Self::Produce(scope) | Self::Consume(scope, _) => Some(match scope {
+                Scope::Namespace(namespace) => namespace.tenant(),
+                Scope::Topic(topic) => topic.namespace().tenant(),
+            }),
+        }
+    }
+
     pub(super) async fn is_of(
         &self,
         role: &String,

@@ -1,124 +1,107 @@
-//! The check point of one connection, where authentication is on: every request passes it on the way to its handler.
+//! Connects a Pulsar connection to its [`Session`], if authentication is on.
 //!
-//! It is a task beside the reader, so that messages flow while grants are read. Producers, consumers and watchers keep the [`Permit`]
-//! that they were opened with. When grants change the permits in use are checked again, and one that was revoked ends the
-//! connection: its client comes back for the others.
+//! The guard is a task beside the reader, so that messages flow while grants are read. Every request gets its [`Permit`] here, and
+//! producers, consumers and watchers keep theirs. The connection is closed when the session ends. After a revocation the client
+//! reconnects and opens the rest again.
 
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-
+use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_broker_core::access::{Denied, Permission, Subscriptions};
+use magnetar_broker_core::session::{Permit, Renewal, Session};
+use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_proto::pulsar::api;
 use tokio::sync::mpsc;
 
-use super::renewal::Renewal;
 use crate::connection::commands::Request;
 use crate::connection::context::{Context, Room};
 use crate::outbound::State;
 use crate::wire::refusal::Refusal;
 
-/// Between a change and the look at it, so that many changes are one look.
-const RECHECK_AFTER: Duration = Duration::from_secs(1);
+/// Clients take this challenge as a request for fresh credentials.
+const REFRESH: &[u8] = b"PULSAR_AUTH_REFRESH";
 
-/// The permissions that something was opened with; none without authentication.
-#[derive(Clone, Default)]
-pub(crate) struct Permit(Option<Arc<Vec<Permission>>>);
-
-impl Permit {
-    /// The one that a consumer was permitted.
-    pub(crate) fn subscription(&self) -> Option<&str> {
-        match self.0.as_ref()?.first()? {
-            Permission::Consume(_, Subscriptions::Named(name)) => Some(name),
-            _ => None,
-        }
-    }
-}
-
-/// The reader's end.
+/// The reader's handle to the guard's task.
 pub(crate) struct Guard {
-    /// Bounded by the rooms.
+    /// Bounded by the connection's request semaphore.
     requests: mpsc::UnboundedSender<Box<(Room, Request)>>,
     renewals: mpsc::Sender<api::AuthData>,
 }
 
 impl Guard {
-    /// Runs until the connection closes.
-    pub(crate) fn start(context: Context, renewal: Renewal) -> Self {
-        let ((requests, requested), (renewals, renewed)) = (mpsc::unbounded_channel(), mpsc::channel(1));
+    /// Starts the task, which runs until the connection closes.
+    pub(crate) fn start(context: Context, session: Session) -> Self {
+        let (requests, requested) = mpsc::unbounded_channel();
+        let (renewals, renewed) = mpsc::channel(1);
         tokio::spawn(async move {
-            let reason = tokio::select! {
+            let request_renewal = || challenge(&context, &session);
+            tokio::select! {
                 biased;
-                () = context.outbound.reached(State::Closing) => return,
-                reason = renewal.run(&context, renewed) => reason.to_string(),
-                reason = check_requests(&context, requested) => reason.to_string(),
-            };
-            let (peer, role) = (&context.outbound.client().address, context.caller.principal());
-            tracing::info!(peer, role, reason, "closing a connection that has lost its rights");
+                () = context.outbound.reached(State::Closing) => {}
+                _ = session.ended(Renewal::OnRequest(&request_renewal)) => {}
+                () = renew(&context, &session, renewed) => {}
+                () = check_requests(&context, &session, requested) => {}
+            }
             context.outbound.close();
         });
         Self { requests, renewals }
     }
 
     pub(crate) fn on_request(&self, room: Room, request: Request) {
-        // Fails only when the connection is closing.
+        // This fails only when the connection is closing.
         let _ = self.requests.send(Box::new((room, request)));
     }
 
     pub(crate) fn on_renewal(&self, credentials: api::AuthData) {
-        // One is asked for at a time.
+        // Only one challenge is outstanding at a time, so further responses can be dropped.
         let _ = self.renewals.try_send(credentials);
     }
 }
 
-/// Hands requests to their handlers in order, until a permit in use is revoked.
-async fn check_requests(
-    context: &Context,
-    mut requests: mpsc::UnboundedReceiver<Box<(Room, Request)>>,
-) -> Denied {
-    let changes = context.service.policies.changes();
-    let recheck_after = |checked: Option<u64>| {
-        async move {
-            if let Some(count) = checked {
-                changes.since(count).await;
-            }
-            context.service.clock.sleep(RECHECK_AFTER).await;
-        }
-        .boxed()
-    };
-    let (mut due, mut in_use) = (recheck_after(Some(changes.count())), Vec::new());
-    loop {
-        tokio::select! {
-            biased;
-            () = &mut due => {
-                let count = changes.count();
-                due = match recheck(context, &in_use).boxed().await {
-                    Ok(()) => recheck_after(Some(count)),
-                    // Open topics go on while the metadata store is away.
-                    Err(Denied::Unknown(_)) => recheck_after(None),
-                    Err(revoked) => return revoked,
-                };
-            }
-            Some(next) = requests.recv() => {
-                let (room, request) = *next;
-                match permit(context, &request).boxed().await {
-                    Ok(permit) => {
-                        remember(&mut in_use, &permit);
-                        context.permitted(permit).on_request(room, request);
-                    }
-                    Err(refusal) => refuse(context, &request, refusal),
-                }
+/// Clients that do not announce support for AUTH_CHALLENGE get it too, because the Rust client answers without announcing it.
+fn challenge(context: &Context, session: &Session) {
+    context.send(api::CommandAuthChallenge {
+        challenge: Some(api::AuthData {
+            auth_method_name: Some(session.current_login().credentials.method().0.into()),
+            auth_data: Some(Bytes::from_static(REFRESH)),
+        }),
+        protocol_version: Some(context.outbound.client().protocol),
+        ..Default::default()
+    });
+}
+
+/// Passes each AUTH_RESPONSE to the session, and returns when one is refused.
+async fn renew(context: &Context, session: &Session, mut responses: mpsc::Receiver<api::AuthData>) {
+    while let Some(response) = responses.recv().await {
+        let mut login = session.current_login();
+        login.credentials = Credentials::of_method(login.credentials.method().0, response.auth_data());
+        match session.renew(login).boxed().await {
+            Ok(()) | Err(Rejected::Unavailable(_)) => {}
+            Err(reason) => {
+                let peer = &context.outbound.client().address;
+                return tracing::info!(peer, %reason, "closing a connection whose new credentials were refused");
             }
         }
     }
 }
 
-async fn permit(context: &Context, request: &Request) -> Result<Permit, Refusal> {
-    let permissions = request.permissions()?;
-    for permission in &permissions {
-        context.service.access.check(&context.caller, permission).await?;
+/// Hands requests to their handlers in order.
+async fn check_requests(
+    context: &Context,
+    session: &Session,
+    mut requests: mpsc::UnboundedReceiver<Box<(Room, Request)>>,
+) {
+    while let Some(next) = requests.recv().await {
+        match permit(session, &next.1).boxed().await {
+            Ok(permit) => {
+                let (room, request) = *next;
+                context.permitted(permit).on_request(room, request);
+            }
+            Err(refusal) => refuse(context, &next.1, refusal),
+        }
     }
-    Ok(Permit(Some(Arc::new(permissions))))
+}
+
+async fn permit(session: &Session, request: &Request) -> Result<Permit, Refusal> {
+    Ok(session.permit(request.permissions()?).await?)
 }
 
 fn refuse(context: &Context, request: &Request, refusal: Refusal) {
@@ -127,23 +110,4 @@ fn refuse(context: &Context, request: &Request, refusal: Refusal) {
         Some(answer) => context.send(answer),
         None => context.outbound.close(),
     }
-}
-
-fn remember(in_use: &mut Vec<Weak<Vec<Permission>>>, permit: &Permit) {
-    if in_use.len() == in_use.capacity() {
-        in_use.retain(|permit| permit.strong_count() > 0);
-        in_use.reserve(in_use.len());
-    }
-    in_use.extend(permit.0.as_ref().map(Arc::downgrade));
-}
-
-async fn recheck(context: &Context, in_use: &[Weak<Vec<Permission>>]) -> Result<(), Denied> {
-    for permit in in_use {
-        let Some(permissions) = permit.upgrade() else { continue };
-        for permission in permissions.iter() {
-            context.service.access.check(&context.caller, permission).await?;
-        }
-        tokio::task::consume_budget().await;
-    }
-    Ok(())
 }

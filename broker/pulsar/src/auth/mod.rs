@@ -2,4 +2,3 @@
 
 pub(crate) mod guard;
 pub(crate) mod permissions;
-pub(crate) mod renewal;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::session::Permit;
 use magnetar_broker_topic::{Handle, Holder, TopicError};
 use magnetar_proto::pulsar::{Command, api};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::open_requests::OpenRequests;
-use crate::auth::guard::Permit;
 use crate::discovery::topic_watchers::WATCHERS_MAX;
 use crate::messaging::sessions::Sessions;
 use crate::outbound::Outbound;

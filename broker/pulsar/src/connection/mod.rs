@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use magnetar_broker_core::service;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::session::Session;
 use magnetar_broker_topic::PUBLISH_COST_BYTES;
 use magnetar_common::budget::Ticket;
 use magnetar_common::clock::SharedClock;
@@ -31,7 +32,6 @@ use tokio::io::AsyncReadExt;
 
 use super::outbound::{Outbound, State};
 use crate::auth::guard::Guard;
-use crate::auth::renewal::Renewal;
 use crate::connection::commands::{Route, route};
 use crate::connection::context::Context;
 use crate::connection::keepalive::{KeepAlive, Tick};
@@ -328,20 +328,20 @@ impl Reader {
         );
         let answer = handshake::connected(&client, service.config.max_message_bytes);
         outbound.set_client(client);
-        let login = handshake::login(connect);
-        let (caller, expires_ms) = service.access.admit(&login, &self.link).await.map_err(|rejected| {
-            match self.refuses_first_request(&rejected) {
-                true => self.context.send(answer.clone()),
-                false => self.context.refuse(NO_REQUEST, rejected.clone().into()),
-            }
-            End::Rejected(rejected)
-        })?;
-        self.context.caller = Arc::new(caller);
+        let session =
+            Session::login(service, handshake::login(connect), &self.link).await.map_err(|rejected| {
+                if self.refuses_first_request(&rejected) {
+                    self.context.send(answer.clone());
+                } else {
+                    self.context.refuse(NO_REQUEST, rejected.clone().into());
+                }
+                End::Rejected(rejected)
+            })?;
+        self.context.caller = Arc::new(session.caller().clone());
 
         self.context.send(answer);
         if service.access.is_on() {
-            let renewal = Renewal { login, link: self.link.clone(), expires_ms };
-            self.guard = Some(Guard::start(self.context.clone(), renewal));
+            self.guard = Some(Guard::start(self.context.clone(), session));
         }
         self.connected = true;
         self.keepalive.on_connected();

@@ -8,12 +8,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use magnetar_broker_core::session::Permit;
 use magnetar_broker_topic::Handle;
 use magnetar_common::shutdown::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-
-use crate::auth::guard::Permit;
 
 /// Producers plus consumers of one connection, pending ones included. A client has a few for each topic it uses.
 const SESSIONS_MAX: usize = 100_000;

@@ -1,0 +1,90 @@
+//! A client's session: its login and its permissions.
+//!
+//! Every protocol handler logs its clients in here, and so does every HTTP request. The handler closes the connection when
+//! [`Session::ended`] resolves. This module must never know a protocol's commands
+//! or error codes.
+
+mod credentials;
+mod permits;
+
+use std::sync::Arc;
+
+use magnetar_common::identity::Rejected;
+use magnetar_common::net::Link;
+
+use self::credentials::Credentials;
+pub use self::credentials::Renewal;
+pub use self::permits::Permit;
+use self::permits::Permits;
+use crate::access::{Caller, Denied, Login, Permission};
+use crate::service::BrokerService;
+
+/// An authenticated client. Clones share one session.
+#[derive(Clone)]
+pub struct Session(Arc<Shared>);
+
+struct Shared {
+    service: Arc<BrokerService>,
+    link: Link,
+    caller: Caller,
+    credentials: Credentials,
+    permits: Permits,
+}
+
+/// The reason why a session has ended. A temporary failure never ends a session.
+#[derive(Debug, thiserror::Error)]
+pub enum Ended {
+    #[error("the credentials have expired; log in again with new ones")]
+    Expired,
+    /// The key or the user was removed.
+    #[error(transparent)]
+    Rejected(Rejected),
+    /// A [`Permit`] that is in use has lost its grant.
+    #[error(transparent)]
+    Revoked(Denied),
+}
+
+impl Session {
+    /// Verifies the credentials and marks the link as admitted. Cancel-safe.
+    ///
+    /// [`Rejected::Unavailable`] is not a refusal: the handler must report it in a way that makes the client retry.
+    pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
+        let verified_at = service.clock.now();
+        let (caller, expires_ms) = service.access.admit(&login, link).await?;
+        Ok(Self(Arc::new(Shared {
+            service: Arc::clone(service),
+            link: link.clone(),
+            caller,
+            credentials: Credentials::new(login, expires_ms, verified_at),
+            permits: Permits::new(service.policies.changes().count()),
+        })))
+    }
+
+    /// Returns the authenticated role, which never changes.
+    pub fn caller(&self) -> &Caller {
+        &self.0.caller
+    }
+
+    /// Checks the permission for a single request. Use [`Self::permit`] for something that stays open. Cancel-safe.
+    ///
+    /// [`Denied::Unknown`] is not a refusal: the handler must report it in a way that makes the client retry.
+    pub async fn check(&self, permission: &Permission) -> Result<(), Denied> {
+        self.0.service.access.check(&self.0.caller, permission).await
+    }
+
+    /// Resolves when the credentials are no longer valid, or when a [`Permit`] that is in use is revoked. Never resolves if
+    /// authentication is off.
+    ///
+    /// Run this in a task of its own, so that neither a throttled client nor one that does not read can delay it.
+    pub async fn ended(&self, renewal: Renewal<'_>) -> Ended {
+        if !self.0.service.access.is_on() {
+            return std::future::pending().await;
+        }
+        let ended = tokio::select! {
+            ended = self.credentials_ended(renewal) => ended,
+            denied = self.permit_revoked() => Ended::Revoked(denied),
+        };
+        tracing::info!(peer = self.0.link.peer, role = self.caller().principal(), reason = %ended, "ending a session");
+        ended
+    }
+}

@@ -1,0 +1,143 @@
+//! Permissions that stay in use, and their revocation.
+//!
+//! A protocol that pushes messages holds a [`Permit`] for everything that is open, and a revocation ends the session. A protocol
+//! in which every request names its topic calls [`Session::recheck`] instead, and a revocation only makes those requests fail.
+//! In both cases everything that is open continues while the grants cannot be read.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Session;
+use crate::access::{Denied, Permission, Subscriptions};
+
+/// Delay between a change of policies and the check of permits, so that a burst of changes causes one check.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
+
+/// The permissions with which a producer, a consumer or a stream was opened. They are checked again until the last clone is dropped.
+#[derive(Clone, Default)]
+pub struct Permit(Option<Arc<Vec<Permission>>>);
+
+impl Permit {
+    /// Returns the tenant to which the first permission applies.
+    pub fn tenant(&self) -> Option<&str> {
+        self.0.as_ref()?.first()?.tenant()
+    }
+
+    /// Returns the subscription that a consumer's permit names.
+    pub fn subscription(&self) -> Option<&str> {
+        match self.0.as_ref()?.first()? {
+            Permission::Consume(_, Subscriptions::Named(name)) => Some(name),
+            _ => None,
+        }
+    }
+}
+
+pub(super) struct Permits {
+    issued: Mutex<Vec<Weak<Vec<Permission>>>>,
+    changes_at_login: u64,
+    /// Notified when policies changed while a permit was being issued. The check after that change may have missed the permit.
+    outdated: Notify,
+}
+
+impl Permits {
+    pub(super) fn new(changes_at_login: u64) -> Self {
+        Self { issued: Mutex::default(), changes_at_login, outdated: Notify::new() }
+    }
+
+    fn add(&self, permissions: &Arc<Vec<Permission>>) {
+        let mut issued = self.issued.lock();
+        if issued.len() == issued.capacity() {
+            issued.retain(|permit| permit.strong_count() > 0);
+            let in_use = issued.len();
+            issued.reserve(in_use);
+        }
+        issued.push(Arc::downgrade(permissions));
+    }
+}
+
+impl Session {
+    /// Checks all the permissions. [`Self::ended`] resolves if one of them is revoked while the permit is held. Cancel-safe.
+    pub async fn permit(&self, permissions: Vec<Permission>) -> Result<Permit, Denied> {
+        let changes = self.0.service.policies.changes();
+        let count = changes.count();
+        for permission in &permissions {
+            self.check(permission).await?;
+        }
+        let permissions = Arc::new(permissions);
+        self.0.permits.add(&permissions);
+        if changes.count() != count {
+            self.0.permits.outdated.notify_one();
+        }
+        Ok(Permit(Some(permissions)))
+    }
+
+    /// Checks a permission again if policies have changed. `checked` is the count of policy changes at the last check, and is
+    /// updated. Returns true if policies have changed and the permission still holds. The only error is [`Denied::Forbidden`].
+    pub async fn recheck(
+        &self,
+        checked: &mut u64,
+        permission: impl FnOnce() -> Permission,
+    ) -> Result<bool, Denied> {
+        let count = self.0.service.policies.changes().count();
+        if *checked == count {
+            return Ok(false);
+        }
+        match self.check(&permission()).boxed().await {
+            Ok(()) => *checked = count,
+            Err(Denied::Unknown(_)) => {}
+            Err(forbidden) => return Err(forbidden),
+        }
+        Ok(*checked == count)
+    }
+
+    pub(super) async fn permit_revoked(&self) -> Denied {
+        let changes = self.0.service.policies.changes();
+        let mut checked = Some(self.0.permits.changes_at_login);
+        loop {
+            if let Some(count) = checked {
+                tokio::select! {
+                    () = changes.since(count) => {}
+                    () = self.0.permits.outdated.notified() => {}
+                }
+            }
+            self.0.service.clock.sleep(RECHECK_DELAY).await;
+            let count = changes.count();
+            checked = match self.check_permits().boxed().await {
+                Ok(()) => Some(count),
+                Err(Denied::Unknown(_)) => None,
+                Err(forbidden) => return forbidden,
+            };
+        }
+    }
+
+    /// A tenant whose grants cannot be read is skipped, so that it cannot hide a revocation in another tenant.
+    async fn check_permits(&self) -> Result<(), Denied> {
+        let issued = self.0.permits.issued.lock().clone();
+        let mut unreadable = HashSet::new();
+        let mut outcome = Ok(());
+        for permit in issued {
+            let Some(permissions) = permit.upgrade() else { continue };
+            for permission in permissions.iter() {
+                let tenant = permission.tenant().unwrap_or_default();
+                if unreadable.contains(tenant) {
+                    continue;
+                }
+                match self.check(permission).await {
+                    Ok(()) => {}
+                    Err(unknown @ Denied::Unknown(_)) => {
+                        unreadable.insert(tenant.to_owned());
+                        outcome = Err(unknown);
+                    }
+                    Err(forbidden) => return Err(forbidden),
+                }
+            }
+            tokio::task::consume_budget().await;
+        }
+        outcome
+    }
+}

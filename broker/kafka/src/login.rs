@@ -1,0 +1,197 @@
+//! The login of one Kafka connection: SaslHandshake, SaslAuthenticate, and the [`Session`] that they lead to.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use magnetar_broker_core::access::Login;
+use magnetar_broker_core::session::{Renewal, Session};
+use magnetar_common::identity::Rejected;
+use magnetar_common::net::Link;
+use magnetar_common::shutdown::{Gate, GateGuard, Signal};
+use magnetar_proto::kafka::frame::Header;
+use magnetar_proto::kafka::messages::sasl_authenticate_request::SaslAuthenticateRequestData;
+use magnetar_proto::kafka::messages::sasl_authenticate_response::SaslAuthenticateResponseData;
+use magnetar_proto::kafka::messages::sasl_handshake_request::SaslHandshakeRequestData;
+use magnetar_proto::kafka::messages::sasl_handshake_response::SaslHandshakeResponseData;
+use magnetar_proto::kafka::{Code, text};
+
+use super::Front;
+use super::connection::End;
+use super::context::Context;
+use super::refusal::{Refusal, told};
+use super::sasl::{Claim, MECHANISMS, Mechanism};
+
+/// Clients convert the lifetime of a session to nanoseconds, which must not overflow.
+const LIFETIME_MS_MAX: u128 = 1 << 40;
+
+pub(super) struct Authentication {
+    front: Arc<Front>,
+    link: Link,
+    /// Closes the connection.
+    closed: Signal,
+    /// Counts the requests that the end of the session must not interrupt.
+    uninterruptible: Gate,
+    handshake: Option<Handshake>,
+    context: Option<Arc<Context>>,
+}
+
+struct Handshake {
+    mechanism: Mechanism,
+    /// After version 0 of SaslHandshake, the SASL message is a frame without a header.
+    is_bare: bool,
+}
+
+enum LoginError {
+    Refused(String),
+    /// The credentials cannot be verified now. Clients treat every error code of SaslAuthenticate as a refusal, but they retry
+    /// if the connection closes without a response.
+    Unavailable(Rejected),
+}
+
+impl From<Rejected> for LoginError {
+    fn from(rejected: Rejected) -> Self {
+        match rejected {
+            Rejected::Unavailable(_) => Self::Unavailable(rejected),
+            Rejected::Missing(_) | Rejected::Invalid(_) => Self::Refused(rejected.to_string()),
+        }
+    }
+}
+
+impl From<LoginError> for End {
+    fn from(error: LoginError) -> Self {
+        End::Refused(match error {
+            LoginError::Refused(reason) => reason,
+            LoginError::Unavailable(rejected) => rejected.to_string(),
+        })
+    }
+}
+
+impl Authentication {
+    /// Gives `closed` when the session ends.
+    pub(super) fn new(front: Arc<Front>, link: Link, closed: Signal) -> Self {
+        Self { front, link, closed, uninterruptible: Gate::new(), handshake: None, context: None }
+    }
+
+    /// Returns the context for a request. A client that has not used SASL is identified by its certificate, or is anonymous.
+    pub(super) async fn context(&mut self) -> Result<Arc<Context>, End> {
+        if self.context.is_none() {
+            Box::pin(self.login(Claim::default())).await?;
+        }
+        let context = self.context.as_ref().expect("the login has succeeded");
+        if context.session.time_left() == Some(Duration::ZERO) {
+            return Err(End::Refused("its credentials have expired or were removed".into()));
+        }
+        Ok(Arc::clone(context))
+    }
+
+    /// The end of the session does not close the connection while the guard is held, so that no change is left half done.
+    pub(super) fn defer_close(&self) -> GateGuard {
+        self.uninterruptible.enter()
+    }
+
+    /// Returns the mechanism if the next frame is a bare SASL message.
+    pub(super) fn take_bare_mechanism(&mut self) -> Option<Mechanism> {
+        self.handshake.take_if(|handshake| handshake.is_bare).map(|handshake| handshake.mechanism)
+    }
+
+    pub(super) async fn on_bare_message(
+        &mut self,
+        mechanism: Mechanism,
+        message: &[u8],
+        out: &mut BytesMut,
+    ) -> Result<(), End> {
+        self.on_message(mechanism, message).await?;
+        out.put_u32(0);
+        Ok(())
+    }
+
+    pub(super) fn on_handshake(
+        &mut self,
+        header: &Header,
+        mut body: Bytes,
+        out: &mut BytesMut,
+    ) -> Result<(), End> {
+        let wanted = SaslHandshakeRequestData::read(&mut body, header.version)?.mechanism;
+        let found = MECHANISMS.iter().find(|(name, _)| *name == wanted.as_str());
+        self.handshake = found.map(|&(_, mechanism)| Handshake { mechanism, is_bare: header.version == 0 });
+        let response = SaslHandshakeResponseData {
+            error_code: if found.is_some() { Code::None } else { Code::UnsupportedSaslMechanism }.code(),
+            mechanisms: MECHANISMS.map(|(name, _)| text(name)).into(),
+            ..Default::default()
+        };
+        Ok(header.answer(out, |out, version| response.write(out, version))?)
+    }
+
+    pub(super) async fn on_authenticate(
+        &mut self,
+        header: &Header,
+        mut body: Bytes,
+        out: &mut BytesMut,
+    ) -> Result<(), End> {
+        let message = SaslAuthenticateRequestData::read(&mut body, header.version)?.auth_bytes;
+        let outcome = match self.handshake.take() {
+            Some(handshake) => match self.on_message(handshake.mechanism, &message).await {
+                Ok(()) => Ok(()),
+                Err(LoginError::Refused(reason)) => Err(Refusal::new(Code::SaslAuthenticationFailed, reason)),
+                Err(unavailable) => return Err(unavailable.into()),
+            },
+            None => Err(Refusal::new(Code::IllegalSaslState, "SaslAuthenticate must follow SaslHandshake")),
+        };
+        let (error_code, error_message) = told(&outcome);
+        let context = self.context.as_ref().filter(|_| outcome.is_ok());
+        let time_left = context.and_then(|context| context.session.time_left());
+        let response = SaslAuthenticateResponseData {
+            error_code,
+            error_message,
+            // A lifetime of 0 means that the session does not expire.
+            session_lifetime_ms: time_left
+                .map_or(0, |left| left.as_millis().clamp(1, LIFETIME_MS_MAX) as i64),
+            ..Default::default()
+        };
+        header.answer(out, |out, version| response.write(out, version))?;
+        outcome.map_err(|refusal| End::Refused(refusal.message))
+    }
+
+    async fn on_message(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), LoginError> {
+        self.login(mechanism.read(message).map_err(LoginError::Refused)?).await
+    }
+
+    /// A second login renews the credentials of the first.
+    async fn login(&mut self, Claim { credentials, namespace }: Claim) -> Result<(), LoginError> {
+        let login = Login { credentials, original: None };
+        let namespace = namespace.unwrap_or_else(|| self.front.config.namespace.clone());
+        if let Some(context) = &self.context {
+            if context.namespace != namespace {
+                return Err(LoginError::Refused("renewed credentials must name the same namespace".into()));
+            }
+            return Ok(context.session.renew(login).await?);
+        }
+        let service = Arc::clone(&self.front.service);
+        let session = Session::login(&service, login, &self.link).await?;
+        if service.access.is_on() {
+            tokio::spawn(close_at_end(session.clone(), self.uninterruptible.clone(), self.closed.clone()));
+        }
+        let front = Arc::clone(&self.front);
+        self.context =
+            Some(Arc::new(Context { front, service, link: self.link.clone(), session, namespace }));
+        Ok(())
+    }
+}
+
+impl Drop for Authentication {
+    /// Ends the task that watches the session.
+    fn drop(&mut self) {
+        self.closed.give();
+    }
+}
+
+async fn close_at_end(session: Session, uninterruptible: Gate, closed: Signal) {
+    tokio::select! {
+        () = closed.given() => {}
+        _ = session.ended(Renewal::ByClient) => {
+            uninterruptible.empty().await;
+            closed.give();
+        }
+    }
+}

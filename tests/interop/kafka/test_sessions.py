@@ -1,0 +1,36 @@
+"""Sessions of real clients. The conformance suite in magnetar-broker has every case, on a clock that it moves."""
+
+import os
+import struct
+import unittest
+
+from site_of_kafka import Site
+from wire import Peer, frame
+
+
+def plain(token):
+    return {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl_username": "shop/eu", "sasl_password": f"token:{token}"}
+
+
+class Sessions(unittest.TestCase):
+    def setUp(self):
+        self.on = self.enterContext(Site()).secured()
+        self.on.login = plain(self.on.token_of("shop"))
+        self.on.create("orders")
+
+    def logged_in(self, token):
+        peer = Peer(self.on)
+        peer.ask(frame(17, 1, b"\0\5PLAIN"))
+        message = f"\0shop/eu\0token:{token}".encode()
+        self.assertEqual(peer.ask(frame(36, 0, struct.pack(">i", len(message)) + message))[4:6], b"\0\0")
+        return peer
+
+    def test_a_connection_is_closed_when_its_token_has_expired(self):
+        self.assertIsNone(self.logged_in(self.on.token_of("shop", "--expires-in 4s")).answer())
+
+    @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "takes a minute")
+    def test_a_connection_is_closed_when_its_key_is_removed(self):
+        peer = self.logged_in(self.on.token_of("shop"))
+        (self.on.folder / "secret.key").write_bytes(os.urandom(32))
+        peer.socket.settimeout(120)
+        self.assertIsNone(peer.answer())
