@@ -14,14 +14,14 @@ use magnetar_broker_core::access::{Login, Permission, Scope, Subscriptions, audi
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::ORIGINAL_PRINCIPAL;
-use magnetar_broker_core::session::{Permit, Renewal, Session};
+use magnetar_broker_core::session::{Payer, Permit, Renewal, Session};
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
 use super::routes::{Need, Needs};
-use super::streaming;
+use super::{request_body, streaming};
 
 /// Handlers find the [`Caller`](magnetar_broker_core::access::Caller) among the request's extensions.
 pub(super) async fn check(
@@ -56,7 +56,8 @@ async fn pass(
     let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
     let is_read = head.method.is_safe();
     head.extensions.insert(caller.clone());
-    let handling = next.run(Request::from_parts(head, body));
+    let payer = Payer::new(admitted.as_ref().and_then(|admitted| admitted.permit.tenant()), &caller);
+    let handling = request_body::run_charged(service, payer, Request::from_parts(head, body), next);
     let Some(Admitted { session, permit }) = admitted else { return Ok(handling.await) };
     let response = if is_read {
         tokio::select! {

@@ -46,6 +46,7 @@ mod policies;
 mod publishing;
 mod redirect;
 mod replay;
+mod request_body;
 mod resource_groups;
 mod resource_quotas;
 mod routes;

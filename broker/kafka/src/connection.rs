@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use magnetar_broker_core::service;
-use magnetar_common::budget::Ticket;
+use magnetar_broker_core::session::{Evicted, Intake, Payer, UNCHARGED_BYTES};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream, vectored};
 use magnetar_common::shutdown::Signal;
@@ -19,6 +19,7 @@ use magnetar_proto::kafka::messages::api_versions_response;
 use magnetar_proto::kafka::{Api, Code, ProtocolError, produce};
 use tokio::io::AsyncReadExt;
 
+use super::context::{Context, Use};
 use super::fetch::Fetching;
 use super::login::Authentication;
 use super::produce::Producing;
@@ -30,16 +31,15 @@ const STRANGER_BYTES_MAX: usize = 24 << 10;
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
 const OTHER_BYTES_MAX: usize = 1 << 20;
 
-/// A larger frame is received only while there is memory for it.
-const LARGE_FRAME_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 32 << 10;
 const READ_BYTES_MIN: usize = 4 << 10;
-/// A frame's length reserves no more than this, or than what has come of it.
-const RESERVED_BYTES_MAX: usize = 2 << 20;
+/// The header of a Produce request and the name of its first topic are expected within this many bytes.
+const HEAD_BYTES: usize = 2 << 10;
+const _: () = assert!(LENGTH_BYTES + HEAD_BYTES <= UNCHARGED_BYTES);
 
 /// Kafka's own limit for a connection that says nothing.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// For a large frame to arrive and for an answer to leave: both hold memory that all clients share.
+/// Time for a response to leave. It holds memory that all clients share.
 const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// Times are looked at this often.
 const TICK: Duration = Duration::from_secs(5);
@@ -59,6 +59,12 @@ pub(super) enum End {
 impl From<ProtocolError> for End {
     fn from(error: ProtocolError) -> Self {
         End::Request(error.into())
+    }
+}
+
+impl From<Evicted> for End {
+    fn from(evicted: Evicted) -> Self {
+        End::Refused(evicted.to_string())
     }
 }
 
@@ -85,6 +91,7 @@ pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadlin
     let (service, closed) = (Arc::clone(&front.service), Signal::new());
     let id = service.connections.next_id();
     let _registered = service.connections.register(id, Closer(closed.clone()));
+    let evicted = closed.clone();
     let mut connection = Connection {
         producing: Producing::new(link.peer.clone()),
         fetching: Fetching::default(),
@@ -94,7 +101,8 @@ pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadlin
         front,
         stream,
         buffer: BytesMut::new(),
-        large_frame: None,
+        intake: Intake::new(&service.request_memory, move || evicted.give()),
+        large_frame_bytes: None,
         out: BytesMut::new(),
     };
     let end = tokio::select! {
@@ -117,8 +125,9 @@ struct Connection {
     link: Link,
     stream: Stream,
     buffer: BytesMut,
-    /// For the one that is being received, with the time at which it began.
-    large_frame: Option<(Ticket, Duration)>,
+    intake: Intake,
+    /// The size of the incomplete frame in the buffer, with its prefix, if the frame is large.
+    large_frame_bytes: Option<usize>,
     heard_at: Duration,
     /// Answers that have not left yet.
     out: BytesMut,
@@ -135,7 +144,9 @@ impl Connection {
             while !self.producing.is_full()
                 && let Some(frame) = self.take_frame().await?
             {
+                let memory = self.intake.finish(&mut self.buffer);
                 let served = self.on_frame(frame).await;
+                drop(memory);
                 if served.is_err() {
                     // The answer says why.
                     self.flush().await?;
@@ -150,6 +161,13 @@ impl Connection {
             if was_full && !self.producing.is_full() {
                 continue;
             }
+            // Responses to earlier requests still leave while a large frame waits for memory.
+            let read = async {
+                if let Some(frame_bytes) = self.large_frame_bytes {
+                    self.intake.make_room(&mut self.buffer, frame_bytes).await?;
+                }
+                Ok::<_, End>(self.stream.reader.read_buf(&mut self.buffer).await?)
+            };
             tokio::select! {
                 biased;
                 () = self.producing.hear() => {}
@@ -157,7 +175,7 @@ impl Connection {
                     tick = clock.sleep(TICK);
                     self.on_tick(clock.now())?;
                 }
-                read = self.stream.reader.read_buf(&mut self.buffer), if !was_full => if read? == 0 {
+                read = read, if !was_full => if read? == 0 {
                     return Err(End::Gone(io::ErrorKind::UnexpectedEof.into()));
                 },
             }
@@ -167,18 +185,16 @@ impl Connection {
     fn on_tick(&mut self, now: Duration) -> Result<(), End> {
         self.producing.on_tick(now);
         self.fetching.on_tick(now);
-        match &self.large_frame {
-            Some((_, since)) if now > *since + TRANSFER_MAX => {
-                Err(End::Refused("a large request comes too slowly".into()))
-            }
-            _ if now > self.heard_at + IDLE_MAX => Err(End::Gone(io::ErrorKind::TimedOut.into())),
-            _ => Ok(()),
+        if now > self.heard_at + IDLE_MAX {
+            return Err(End::Gone(io::ErrorKind::TimedOut.into()));
         }
+        Ok(())
     }
 
-    /// The next frame without its length; or else makes room for more of it.
+    /// Returns the next frame without its length prefix, or else prepares the next read.
     async fn take_frame(&mut self) -> Result<Option<Bytes>, End> {
         let mut missing = 0;
+        self.large_frame_bytes = None;
         if let Some(&[a, b, c, d, key, key_low]) = self.buffer.first_chunk() {
             let size = u32::from_be_bytes([a, b, c, d]) as usize;
             let max = match i16::from_be_bytes([key, key_low]) {
@@ -196,20 +212,21 @@ impl Connection {
             missing = (LENGTH_BYTES + size).saturating_sub(self.buffer.len());
             if missing == 0 {
                 self.buffer.advance(LENGTH_BYTES);
-                self.large_frame = None;
                 return Ok(Some(self.buffer.split_to(size).freeze()));
             }
-            if size > LARGE_FRAME_BYTES && self.large_frame.is_none() {
-                self.large_frame =
-                    Some((self.front.received.acquire(size).await, self.front.service.clock.now()));
+            if size > UNCHARGED_BYTES {
+                if self.intake.needs_payer(&self.buffer) {
+                    let context = self.authentication.context().await?;
+                    let head = Bytes::copy_from_slice(&self.buffer[LENGTH_BYTES..][..HEAD_BYTES]);
+                    self.intake.charge_to(Box::pin(payer(&context, head)).await);
+                }
+                self.large_frame_bytes = Some(LENGTH_BYTES + size);
+                return Ok(None);
             }
         }
-        let room = missing.min(RESERVED_BYTES_MAX.max(self.buffer.len()));
         let spare = self.buffer.capacity() - self.buffer.len();
-        if spare < READ_BYTES_MIN.min(if missing > 0 { missing } else { usize::MAX })
-            || (spare < room && room == missing)
-        {
-            self.buffer.reserve(room.max(READ_BYTES));
+        if spare < if missing > 0 { missing } else { READ_BYTES_MIN } {
+            self.buffer.reserve(READ_BYTES);
         }
         Ok(None)
     }
@@ -282,4 +299,17 @@ impl Connection {
             tokio::time::timeout(TRANSFER_MAX, vectored::write_all(&mut self.stream.writer, &mut slices));
         Ok(written.await.map_err(|_| End::Refused("it does not read its answers".into()))??)
     }
+}
+
+/// The tenant of the first topic pays for a Produce request, if the client may produce to that topic. The namespace of the login
+/// does not count, because any client can name it.
+async fn payer(context: &Context, mut head: Bytes) -> Payer {
+    let header = Header::read(&mut head).ok().filter(|header| header.api == Api::Produce);
+    let name = header.and_then(|header| produce::first_topic(head, header.version));
+    if let Some(topic) = name.and_then(|name| context.topic(name.as_str()).ok())
+        && context.check_topic(&topic, Use::Produce).await.is_ok()
+    {
+        return Payer::new(Some(topic.namespace().tenant()), context.session.caller());
+    }
+    Payer::new(None, context.session.caller())
 }

@@ -49,15 +49,14 @@ pub(crate) struct Front {
     node: Node,
     /// Those that this broker may still give out.
     producer_ids: tokio::sync::Mutex<Range<i64>>,
-    /// Of large requests that are being received, and of fetched batches that are being sent.
-    received: ByteBudget,
+    /// The budget for fetched batches that are being sent.
     unsent: ByteBudget,
 }
 
 impl Front {
     fn new(kafka: Kafka, config: KafkaConfig, node: Node) -> Arc<Self> {
-        let [received, unsent] = [(); 2].map(|()| ByteBudget::new(fitting(128 << 20)));
+        let unsent = ByteBudget::new(fitting(128 << 20));
         let service = Arc::clone(&kafka.service);
-        Arc::new(Front { service, kafka, config, node, producer_ids: Default::default(), received, unsent })
+        Arc::new(Front { service, kafka, config, node, producer_ids: Default::default(), unsent })
     }
 }

@@ -50,6 +50,14 @@ pub fn read(mut body: Bytes, version: i16, partitions_max: usize) -> Result<Prod
     Ok(produce)
 }
 
+/// Reads the name of the first topic from the beginning of a request's body. The rest of the body may be missing.
+pub fn first_topic(mut body: Bytes, version: i16) -> Option<Text> {
+    let is_flexible = version >= FIRST_FLEXIBLE;
+    head(&mut body, is_flexible).ok()?;
+    length(&mut body, is_flexible).ok().filter(|topics| *topics > 0)?;
+    name(&mut body, is_flexible).ok()
+}
+
 fn head(body: &mut Bytes, is_flexible: bool) -> Result<Produce, ProtocolError> {
     let _transactional_id = match is_flexible {
         true => wire::read_compact_nullable_string(body)?,
@@ -106,6 +114,7 @@ mod tests {
             request.write(&mut body, version).unwrap();
             let expected = Produce { acks: -1, timeout_ms: 9, partitions: partitions.to_vec() };
             assert_eq!(read(body.clone().freeze(), version, 3).unwrap(), expected);
+            assert_eq!(first_topic(Bytes::copy_from_slice(&body[..20]), version), Some(text("a")));
             assert!(matches!(read(body.freeze(), version, 2), Err(RequestError::TooMany(2))));
         }
     }

@@ -25,6 +25,12 @@ class Sessions(unittest.TestCase):
         self.assertEqual(peer.ask(frame(36, 0, struct.pack(">i", len(message)) + message))[4:6], b"\0\0")
         return peer
 
+    def test_announced_requests_of_a_role_without_grants_delay_no_tenant(self):
+        token = self.on.token_of("nobody")
+        for _ in range(3):
+            self.logged_in(token).socket.sendall(struct.pack(">ih", 100 << 20, 0))
+        self.assertEqual(self.on.produce("orders", [os.urandom(300_000)]), [0])
+
     def test_a_connection_is_closed_when_its_token_has_expired(self):
         self.assertIsNone(self.logged_in(self.on.token_of("shop", "--expires-in 4s")).answer())
 

@@ -47,6 +47,7 @@ use crate::namespace::{
     AutoCreate, Cluster, LoadTopic, NamespaceStore, Owner, Ownership, PolicyCache, SchemaRegistry,
     SingleBroker, StoreError, TopicFeeds, TopicRegistry,
 };
+use crate::session::RequestMemory;
 use crate::unloaded::Unloaded;
 use crate::{controller, protocol};
 
@@ -89,6 +90,8 @@ pub struct BrokerService {
     /// Bytes of messages received and not yet durable, over all topics without a rate.
     pub publish_budget: ByteBudget,
     limited_budgets: budgets::LimitedBudgets,
+    /// The memory of large requests that are being received or handled.
+    pub request_memory: RequestMemory,
     pub metadata: SharedMetadata,
     pub clock: SharedClock,
     pub random: SharedRandom,
@@ -139,6 +142,7 @@ impl BrokerService {
             lookups: Default::default(),
             shares: Default::default(),
             limited_budgets: Default::default(),
+            request_memory: RequestMemory::new(Arc::clone(&environment.clock)),
             publish_budget: ByteBudget::new(config.publish_buffer_bytes),
             metadata,
             clock: environment.clock,

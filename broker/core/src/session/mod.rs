@@ -1,10 +1,13 @@
-//! A client's session: its login and its permissions.
+//! A client's session: its login, its permissions, and the memory that its requests take.
 //!
 //! Every protocol handler logs its clients in here, and so does every HTTP request. The handler closes the connection when
-//! [`Session::ended`] resolves. This module must never know a protocol's commands
+//! [`Session::ended`] resolves, and receives large frames through an [`Intake`]. This module must never know a protocol's commands
 //! or error codes.
 
+mod accounts;
 mod credentials;
+mod intake;
+mod memory;
 mod permits;
 
 use std::sync::Arc;
@@ -12,8 +15,11 @@ use std::sync::Arc;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::Link;
 
+pub use self::accounts::Payer;
 use self::credentials::Credentials;
 pub use self::credentials::Renewal;
+pub use self::intake::{Intake, Received, UNCHARGED_BYTES};
+pub use self::memory::{Charge, Evicted, RequestMemory};
 pub use self::permits::Permit;
 use self::permits::Permits;
 use crate::access::{Caller, Denied, Login, Permission};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::session::Permit;
+use magnetar_broker_core::session::{Permit, Received};
 use magnetar_broker_topic::{Handle, Holder, TopicError};
 use magnetar_proto::pulsar::{Command, api};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -40,8 +40,11 @@ pub(crate) struct Context {
     requests: Arc<Semaphore>,
 }
 
-/// Room for one request; taken before the request is started.
-pub(crate) type Room = OwnedSemaphorePermit;
+/// The resources that a request holds until it is done.
+pub(crate) struct Room {
+    _slot: OwnedSemaphorePermit,
+    _memory: Received,
+}
 
 impl Context {
     pub(crate) fn new(service: Arc<BrokerService>, outbound: Outbound) -> Self {
@@ -63,9 +66,10 @@ impl Context {
         Context { permit, ..self.clone() }
     }
 
-    /// Waits for room. Cancel-safe.
-    pub(crate) async fn room(requests: Arc<Semaphore>) -> Room {
-        requests.acquire_owned().await.expect("the semaphore is never closed")
+    /// Waits until the connection may start another request.
+    pub(crate) async fn room(requests: Arc<Semaphore>, memory: Received) -> Room {
+        let slot = requests.acquire_owned().await.expect("the semaphore is never closed");
+        Room { _slot: slot, _memory: memory }
     }
 
     pub(crate) fn requests(&self) -> Arc<Semaphore> {

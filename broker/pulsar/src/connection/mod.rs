@@ -8,6 +8,7 @@ pub(crate) mod commands;
 pub(crate) mod context;
 pub(crate) mod handshake;
 pub(crate) mod keepalive;
+mod large_frames;
 pub(crate) mod liveness;
 pub(crate) mod open_requests;
 
@@ -20,9 +21,8 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use magnetar_broker_core::service;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::session::Session;
+use magnetar_broker_core::session::{Evicted, Intake, Received, Session};
 use magnetar_broker_topic::PUBLISH_COST_BYTES;
-use magnetar_common::budget::Ticket;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::{Link, ReadHalf, Stream};
@@ -44,9 +44,6 @@ const PAUSE_PING: Duration = Duration::from_secs(10);
 
 /// How long the last frames (an ERROR, CLOSE_*) may take to leave.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
-
-/// A larger frame is received only while there is memory for it; smaller ones cost no more than the room to read into.
-const LARGE_FRAME_BYTES: usize = 256 * 1024;
 
 /// The largest CONNECT of a stranger: the longest token fits, and the frame fits the first read buffer.
 const CONNECT_BYTES_MAX: usize = 24 * 1024;
@@ -79,6 +76,12 @@ impl From<io::Error> for End {
     }
 }
 
+impl From<Evicted> for End {
+    fn from(_: Evicted) -> Self {
+        End::Closed
+    }
+}
+
 impl service::Connection for Outbound {
     fn close(&self) {
         (**self).close();
@@ -93,7 +96,7 @@ impl service::Connection for Outbound {
     }
 }
 
-/// Serves a connection until it ends; its producers and consumers are gone from their topics when this returns. `slow_clients` and
+/// Serves a connection until it ends; its producers and consumers are gone from their topics when this returns.
 /// With authentication it must be admitted by `deadline`, on the broker's clock.
 pub(crate) async fn serve(
     slow_clients: SlowClients,
@@ -103,7 +106,7 @@ pub(crate) async fn serve(
     deadline: Duration,
 ) {
     let connection = service.connections.next_id();
-    let outbound = Outbound::among(slow_clients.clone(), connection, stream.peer.clone());
+    let outbound = Outbound::among(slow_clients, connection, stream.peer.clone());
     let context = Context::new(Arc::clone(&service), outbound.clone());
     let registered = service.connections.register(connection, outbound.clone());
     let writer = {
@@ -111,13 +114,9 @@ pub(crate) async fn serve(
         let resume = move || sessions.consumed_topics().iter().for_each(|topic| topic.writable(connection));
         tokio::spawn(write_frames(outbound.clone(), stream.writer, resume))
     };
-    let decoder = Decoder::new(service.config.max_message_bytes + FRAME_PADDING);
     let mut reader = Reader {
         context,
-        slow_clients,
         reader: stream.reader,
-        decoder,
-        large_frame: None,
         keepalive: KeepAlive::default(),
         connected: false,
         link,
@@ -156,11 +155,7 @@ fn log_end(outbound: &Outbound, end: &End) {
 
 struct Reader {
     context: Context,
-    slow_clients: SlowClients,
     reader: ReadHalf,
-    decoder: Decoder,
-    /// For the one that is being received.
-    large_frame: Option<Ticket>,
     keepalive: KeepAlive,
     connected: bool,
     link: Link,
@@ -183,6 +178,10 @@ impl Reader {
         let closed = outbound.reached(State::Closing);
         tokio::pin!(closed);
         let mut tick = clock.sleep(interval);
+        let frame_bytes_max = self.context.service.config.max_message_bytes + FRAME_PADDING;
+        let mut decoder = Decoder::new(frame_bytes_max);
+        let evicted = outbound.clone();
+        let mut intake = Intake::new(&self.context.service.request_memory, move || evicted.close());
         let mut buffer = BytesMut::new();
         if self.context.service.access.is_on() {
             tokio::select! {
@@ -195,13 +194,19 @@ impl Reader {
             }
         }
         loop {
-            while let Some(frame) = self.decoder.decode(&mut buffer)? {
-                self.large_frame = None;
-                self.on_frame(frame).await?;
+            while large_frames::incomplete(&buffer, frame_bytes_max).is_none()
+                && let Some(frame) = decoder.decode(&mut buffer)?
+            {
+                self.on_frame(frame, intake.finish(&mut buffer)).await?;
                 // A producer that floods leaves the thread to other connections now and then.
                 tokio::task::consume_budget().await;
             }
-            self.admit_large_frame(&buffer).await?;
+            if let Some(frame_bytes) = large_frames::incomplete(&buffer, frame_bytes_max) {
+                if intake.needs_payer(&buffer) {
+                    intake.charge_to(large_frames::payer(&self.context, &buffer));
+                }
+                Box::pin(self.pause(intake.make_room(&mut buffer, frame_bytes))).await??;
+            }
             tokio::select! {
                 biased;
                 () = &mut closed => return Err(End::Closed),
@@ -226,7 +231,7 @@ impl Reader {
     /// A stranger's first frame must be a small CONNECT with good credentials.
     async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), End> {
         let frame = self.small_frame(buffer).await?;
-        let outcome = self.on_frame(frame).await;
+        let outcome = self.on_frame(frame, Received::default()).await;
         if let Err(End::Rejected(rejected)) = &outcome
             && self.refuses_first_request(rejected)
             && let Ok(frame) = self.small_frame(buffer).await
@@ -258,20 +263,7 @@ impl Reader {
         }
     }
 
-    /// What has come of a frame takes memory until its end comes, which may be a minute later.
-    async fn admit_large_frame(&mut self, received: &[u8]) -> Result<(), End> {
-        let bytes = received.first_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize);
-        if bytes > LARGE_FRAME_BYTES && self.large_frame.is_none() {
-            let budget = self.slow_clients.received.clone();
-            self.large_frame = Some(match budget.try_acquire(bytes) {
-                Some(ticket) => ticket,
-                None => self.pause(budget.acquire(bytes)).await?,
-            });
-        }
-        Ok(())
-    }
-
-    async fn on_frame(&mut self, frame: Frame) -> Result<(), End> {
+    async fn on_frame(&mut self, frame: Frame, memory: Received) -> Result<(), End> {
         let Frame { command, payload } = frame;
         let route = route(command);
         if !self.connected && !matches!(route, Route::Handshake(_)) {
@@ -292,13 +284,13 @@ impl Reader {
                 self.context.outbound.note_pong();
                 Ok(())
             }
-            Route::Publish(send) => self.on_send(send, payload).await,
+            Route::Publish(send) => self.on_send(send, payload, memory).await,
             Route::Consumer(command) => match self.context.on_consumer_command(command) {
                 Some(topic) => self.pause(topic.ready_for_consumers()).await,
                 None => Ok(()),
             },
             Route::Request(request) => {
-                let room = self.pause(Context::room(self.context.requests())).await?;
+                let room = self.pause(Context::room(self.context.requests(), memory)).await?;
                 match &self.guard {
                     Some(guard) => guard.on_request(room, request),
                     None => self.context.on_request(room, request),
@@ -348,7 +340,12 @@ impl Reader {
         Ok(())
     }
 
-    async fn on_send(&mut self, send: api::CommandSend, message: Option<Bytes>) -> Result<(), End> {
+    async fn on_send(
+        &mut self,
+        send: api::CommandSend,
+        message: Option<Bytes>,
+        memory: Received,
+    ) -> Result<(), End> {
         let message = message.ok_or_else(|| End::Violation("SEND without a message".to_owned()))?;
         let topic = match self.context.check_send(&send, &message).map_err(End::Violation)? {
             Send::To(topic) => topic,
@@ -360,6 +357,8 @@ impl Reader {
             Some(ticket) => ticket,
             None => self.pause(budget.acquire(bytes)).await?,
         };
+        // From here on the message counts against the publish budget.
+        drop(memory);
         self.context.publish(&topic, &send, message, ticket);
         self.pause(topic.ready()).await
     }

@@ -462,7 +462,7 @@ mod tests {
     #[tokio::test]
     async fn thousands_of_clients_that_read_slowly_share_what_may_wait_for_them() {
         const FULL_MAX: usize = 8;
-        let slow_clients = SlowClients::new(FULL_MAX * HIGH_WATER_BYTES, 0);
+        let slow_clients = SlowClients::new(FULL_MAX * HIGH_WATER_BYTES);
         let message = Bytes::from(vec![0; 4096]);
         let clients = (0..1000).map(|id| Outbound::among(slow_clients.clone(), ConnectionId(id), "slow"));
         let clients: Vec<_> = clients

@@ -1,13 +1,11 @@
 //! How much memory slow clients may take, all connections of a broker together.
 //!
 //! One that reads slowly costs a megabyte, which keeps a network busy; thousands of them would cost more than there is. So once many
-//! queues are full the others take less. One that sends a large message slowly holds what has come of it: so many at a time are
-//! listened to. Called by: connections, for what is large only.
+//! queues are full the others take less.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 
-use magnetar_common::budget::ByteBudget;
 use magnetar_common::memory;
 
 use super::{HIGH_WATER_BYTES, LOW_WATER_BYTES};
@@ -21,9 +19,6 @@ const STEP_BYTES: usize = 128 * 1024;
 /// In queues that are full to the high-water mark.
 const FULL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The part of the memory that large frames may take while they are received. Those who hold it may be slow, so it is plenty.
-const RECEIVED_PART: u64 = 4;
-
 /// Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowClients {
@@ -32,22 +27,19 @@ pub(crate) struct SlowClients {
     full_max: usize,
     /// Bytes in all queues, each rounded down to a [`STEP_BYTES`]: queues that fill side by side are all full only at the end.
     queued: Arc<AtomicIsize>,
-    /// For large frames from their first bytes on.
-    pub(crate) received: ByteBudget,
 }
 
 impl Default for SlowClients {
     fn default() -> Self {
-        let received = usize::try_from(memory::limit() / RECEIVED_PART).unwrap_or(usize::MAX);
-        Self::new(memory::fitting(FULL_BYTES_MAX), received)
+        Self::new(memory::fitting(FULL_BYTES_MAX))
     }
 }
 
 impl SlowClients {
-    /// Lets as many queues be full, and as many large frames be on their way, as these bytes are enough for.
-    pub(crate) fn new(queued: usize, received: usize) -> Self {
+    /// Lets as many queues be full as these bytes are enough for.
+    pub(crate) fn new(queued: usize) -> Self {
         let full_max = queued / HIGH_WATER_BYTES;
-        Self { full: Arc::default(), queued: Arc::default(), full_max, received: ByteBudget::new(received) }
+        Self { full: Arc::default(), queued: Arc::default(), full_max }
     }
 
     /// Above how many bytes a queue is full now, and below how many it is not any more.

@@ -63,16 +63,12 @@ impl Bench {
 
     /// A connection on which nothing was said yet.
     pub(super) fn dial(&self) -> Peer {
-        self.dial_among(SlowClients::default())
-    }
-
-    /// The same for one of many that share what there is for slow ones.
-    pub(super) fn dial_among(&self, slow_clients: SlowClients) -> Peer {
         let (near, far) = tokio::io::duplex(64 * 1024);
         let (reader, writer) = tokio::io::split(near);
         let stream = Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "peer".into() };
         let service = Arc::clone(&self.service);
-        let served = tokio::spawn(serve(slow_clients, service, stream, Link::plain("peer"), Duration::MAX));
+        let served =
+            tokio::spawn(serve(SlowClients::default(), service, stream, Link::plain("peer"), Duration::MAX));
         Peer { socket: far, buffer: BytesMut::new(), served }
     }
 

@@ -5,11 +5,10 @@ use magnetar_broker_topic::Handle;
 use magnetar_proto::pulsar::api::{self, ServerError};
 use magnetar_proto::pulsar::{Command, entry};
 
-use super::peer::{Bench, connect};
+use super::peer::Bench;
 use crate::connection::context::Context;
 use crate::messaging::producer::Send;
 use crate::messaging::sessions::Kind;
-use crate::outbound::slow_clients::SlowClients;
 use crate::outbound::{ConnectionId, Outbound, Queued};
 
 /// A connection's context with producer 1 on a topic that nobody reads.
@@ -96,40 +95,4 @@ async fn a_send_behind_the_close_of_its_producer_is_dropped_and_the_connection_s
     context.sessions.not_created(&again);
     assert!(context.check_send(&send(8), &message().freeze()).is_err(), "this one never was");
     assert_eq!(sent(&context).await, []);
-}
-
-#[tokio::test]
-async fn large_messages_that_arrive_slowly_wait_for_each_other_and_hold_up_no_small_ones() {
-    const LARGE: usize = 1 << 20;
-    let bench = Bench::new().await;
-    let slow_clients = SlowClients::new(0, LARGE);
-    let mut frame = BytesMut::new();
-    magnetar_proto::pulsar::frame::encode_with_payload(api::CommandPing {}.into(), LARGE, &mut frame);
-    frame.resize(frame.len() + LARGE, 0);
-    let mut peers = Vec::new();
-    for _ in 0..3 {
-        let mut peer = bench.dial_among(slow_clients.clone());
-        peer.send(connect(21)).await;
-        assert!(matches!(peer.receive().await, Some(Command::Connected(_))));
-        peers.push(peer);
-    }
-    let [slow, large, small] = &mut peers[..] else { panic!("three peers") };
-
-    slow.send_bytes(&frame[..1024]).await;
-    while slow_clients.received.used() == 0 {
-        tokio::task::yield_now().await;
-    }
-    let mut sending = Box::pin(large.send_bytes(&frame));
-    for _ in 0..100 {
-        tokio::select! {
-            biased;
-            () = &mut sending => panic!("more was received than there is memory for"),
-            () = small.is_alive() => {}
-        }
-    }
-    slow.send_bytes(&frame[1024..]).await;
-    assert!(matches!(slow.receive().await, Some(Command::Pong(_))));
-    sending.await;
-    assert!(matches!(large.receive().await, Some(Command::Pong(_))));
-    assert_eq!(slow_clients.received.used(), 0);
 }

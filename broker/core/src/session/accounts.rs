@@ -1,0 +1,340 @@
+//! Decides which request may take more memory, which one waits, and which one is evicted. No IO and no clock.
+//!
+//! Each payer has an account with a fixed share of the limit. The rules are:
+//!
+//! 1. A request waits only for requests of its own account.
+//! 2. The oldest incomplete request of an account may exceed the share. Otherwise half-received requests could fill the account
+//!    and wait for each other forever.
+//! 3. When all accounts together exceed the limit, the largest account loses a request. Accounts without a tenant lose theirs first.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::access::Caller;
+
+/// The share of one account is the limit divided by this number.
+const SHARES: usize = 4;
+
+/// The oldest request of a full account is evicted after it has kept the others waiting for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The owner of an account.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Payer {
+    /// A tenant in which the client has the permission that the request needs. A name that a client merely claims is not enough.
+    Tenant(Arc<str>),
+    /// The client's role, which pays for every other request.
+    Principal(Arc<str>),
+}
+
+impl Payer {
+    /// Returns the tenant if the client's permission in it was checked, and otherwise the client's role.
+    pub fn new(permitted_tenant: Option<&str>, caller: &Caller) -> Self {
+        match permitted_tenant {
+            Some(tenant) => Self::Tenant(tenant.into()),
+            None => Self::Principal(caller.principal().unwrap_or_default().into()),
+        }
+    }
+}
+
+/// Makes the owner of a request drop it, usually by closing the connection.
+pub(super) type Evict = Arc<dyn Fn() + Send + Sync>;
+
+/// Requests are numbered in the order in which they began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RequestId(u64);
+
+pub(super) struct Accounts {
+    pub(super) limit: usize,
+    /// The sum over all accounts.
+    used: usize,
+    next_id: u64,
+    /// An account exists while it has requests.
+    accounts: HashMap<Payer, Account>,
+    evictions: Vec<Eviction>,
+}
+
+#[derive(Default)]
+struct Account {
+    used: usize,
+    /// The part of `used` that belongs to complete requests.
+    complete: usize,
+    requests: BTreeMap<RequestId, Request>,
+    /// The request for which others are waiting, and since when.
+    blocking: Option<(RequestId, Duration)>,
+    /// Notified when a waiting request may be able to continue.
+    changed: Arc<Notify>,
+}
+
+struct Request {
+    bytes: usize,
+    is_complete: bool,
+    /// `None` if the request cannot be interrupted any more.
+    evict: Option<Evict>,
+}
+
+/// A request that was removed from its account. Its owner has not been notified yet.
+pub(super) struct Eviction {
+    pub(super) payer: Payer,
+    pub(super) bytes: usize,
+    pub(super) reason: &'static str,
+    pub(super) evict: Option<Evict>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Growth {
+    Granted,
+    /// Retry when the account changes, and at `until` at the latest.
+    Wait {
+        until: Duration,
+    },
+    Evicted,
+}
+
+impl Accounts {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { limit, used: 0, next_id: 0, accounts: HashMap::new(), evictions: Vec::new() }
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used
+    }
+
+    /// Adds a request of no bytes. Also returns the notification of changes to its account.
+    pub(super) fn begin(&mut self, payer: &Payer, evict: Evict) -> (RequestId, Arc<Notify>) {
+        let id = RequestId(self.next_id);
+        self.next_id += 1;
+        let account = self.accounts.entry(payer.clone()).or_default();
+        account.requests.insert(id, Request { bytes: 0, is_complete: false, evict: Some(evict) });
+        (id, Arc::clone(&account.changed))
+    }
+
+    /// Records that `bytes` of the request have arrived, and decides whether more may be read.
+    pub(super) fn grow(&mut self, payer: &Payer, id: RequestId, bytes: usize, now: Duration) -> Growth {
+        self.resize(payer, id, bytes);
+        let share = self.limit / SHARES;
+        loop {
+            let Some(account) =
+                self.accounts.get_mut(payer).filter(|account| account.requests.contains_key(&id))
+            else {
+                return Growth::Evicted;
+            };
+            if account.used <= share {
+                account.blocking = None;
+                return Growth::Granted;
+            }
+            // Complete requests free their memory without reading anything, so no sender is to blame for this wait.
+            if account.complete > share {
+                account.blocking = None;
+                return Growth::Wait { until: now + STALL_TIMEOUT };
+            }
+            let oldest = account.requests.iter().find(|(_, request)| !request.is_complete);
+            let Some((&oldest, _)) = oldest.filter(|(oldest, _)| **oldest != id) else {
+                return Growth::Granted;
+            };
+            let since =
+                account.blocking.filter(|(known, _)| *known == oldest).map_or(now, |(_, since)| since);
+            account.blocking = Some((oldest, since));
+            if now < since + STALL_TIMEOUT {
+                return Growth::Wait { until: since + STALL_TIMEOUT };
+            }
+            self.evict(payer, oldest, "it arrives too slowly, and other requests are waiting for its memory");
+        }
+    }
+
+    /// Records that the whole request has arrived. It keeps its memory until it is removed.
+    pub(super) fn complete(&mut self, payer: &Payer, id: RequestId, bytes: usize, is_evictable: bool) {
+        self.resize(payer, id, bytes);
+        let Some(account) = self.accounts.get_mut(payer) else { return };
+        let Some(request) = account.requests.get_mut(&id).filter(|request| !request.is_complete) else {
+            return;
+        };
+        request.is_complete = true;
+        request.evict.take_if(|_| !is_evictable);
+        account.complete += request.bytes;
+        account.changed.notify_waiters();
+    }
+
+    /// Frees the memory of a request. Does nothing if the request was evicted.
+    pub(super) fn remove(&mut self, payer: &Payer, id: RequestId) {
+        self.take(payer, id);
+    }
+
+    pub(super) fn take_evictions(&mut self) -> Vec<Eviction> {
+        std::mem::take(&mut self.evictions)
+    }
+
+    fn resize(&mut self, payer: &Payer, id: RequestId, bytes: usize) {
+        let Some(account) = self.accounts.get_mut(payer) else { return };
+        let Some(request) = account.requests.get_mut(&id).filter(|request| !request.is_complete) else {
+            return;
+        };
+        let added = bytes.saturating_sub(request.bytes);
+        request.bytes += added;
+        account.used += added;
+        self.used += added;
+        // A single account is bounded by its share. It may hold a request that is larger than the whole limit.
+        while self.used > self.limit
+            && self.accounts.len() > 1
+            && let Some((payer, id)) = self.victim()
+        {
+            self.evict(
+                &payer,
+                id,
+                "the broker's memory for requests is full, and its account holds the most",
+            );
+        }
+    }
+
+    fn victim(&self) -> Option<(Payer, RequestId)> {
+        let candidates = self.accounts.iter().flat_map(|(payer, account)| {
+            let has_no_tenant = matches!(payer, Payer::Principal(_));
+            let evictable = account.requests.iter().filter(|(_, request)| request.evict.is_some());
+            evictable.map(move |(id, request)| ((has_no_tenant, account.used, request.bytes, *id), payer))
+        });
+        candidates.max_by_key(|(rank, _)| *rank).map(|((.., id), payer)| (payer.clone(), id))
+    }
+
+    fn evict(&mut self, payer: &Payer, id: RequestId, reason: &'static str) {
+        if let Some(Request { bytes, evict, .. }) = self.take(payer, id) {
+            self.evictions.push(Eviction { payer: payer.clone(), bytes, reason, evict });
+        }
+    }
+
+    fn take(&mut self, payer: &Payer, id: RequestId) -> Option<Request> {
+        let account = self.accounts.get_mut(payer)?;
+        let request = account.requests.remove(&id)?;
+        self.used -= request.bytes;
+        account.used -= request.bytes;
+        if request.is_complete {
+            account.complete -= request.bytes;
+        }
+        account.changed.notify_waiters();
+        if account.requests.is_empty() {
+            self.accounts.remove(payer);
+        }
+        Some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const SHARE: usize = 100;
+    const START: Duration = Duration::ZERO;
+    const WAIT: Growth = Growth::Wait { until: STALL_TIMEOUT };
+
+    fn accounts() -> Accounts {
+        Accounts::new(SHARES * SHARE)
+    }
+
+    fn tenant(name: &str) -> Payer {
+        Payer::Tenant(name.into())
+    }
+
+    fn receive(accounts: &mut Accounts, payer: &Payer, bytes: usize) -> (RequestId, Growth) {
+        let (id, _) = accounts.begin(payer, Arc::new(|| ()));
+        (id, accounts.grow(payer, id, bytes, START))
+    }
+
+    fn evicted(accounts: &mut Accounts) -> Vec<(Payer, usize)> {
+        accounts.take_evictions().into_iter().map(|eviction| (eviction.payer, eviction.bytes)).collect()
+    }
+
+    #[test]
+    fn a_full_account_delays_only_its_own_newer_requests() {
+        let mut accounts = accounts();
+        let full = tenant("full");
+        let (oldest, _) = receive(&mut accounts, &full, SHARE);
+        let (newer, growth) = receive(&mut accounts, &full, 1);
+        assert_eq!(growth, WAIT);
+        assert_eq!(receive(&mut accounts, &tenant("other"), SHARE).1, Growth::Granted);
+        assert_eq!(accounts.grow(&full, oldest, 2 * SHARE, START), Growth::Granted);
+        accounts.remove(&full, oldest);
+        assert_eq!(accounts.grow(&full, newer, 1, START), Growth::Granted);
+    }
+
+    #[test]
+    fn complete_requests_count_until_they_are_handled_and_are_not_taken_for_stalled() {
+        let mut accounts = accounts();
+        let throttled = tenant("throttled");
+        let (first, _) = receive(&mut accounts, &throttled, 1);
+        accounts.complete(&throttled, first, SHARE + 1, true);
+        let (second, growth) = receive(&mut accounts, &throttled, 1);
+        assert_eq!(growth, WAIT);
+        assert!(matches!(accounts.grow(&throttled, second, 1, 10 * STALL_TIMEOUT), Growth::Wait { .. }));
+        assert_eq!(evicted(&mut accounts), []);
+    }
+
+    #[test]
+    fn a_stalled_request_is_evicted_only_after_others_have_waited_for_it() {
+        let mut accounts = accounts();
+        let payer = tenant("a");
+        let (stalled, _) = receive(&mut accounts, &payer, SHARE);
+        let (waiting, _) = accounts.begin(&payer, Arc::new(|| ()));
+        let until = 11 * STALL_TIMEOUT;
+        assert_eq!(accounts.grow(&payer, waiting, 1, 10 * STALL_TIMEOUT), Growth::Wait { until });
+        assert_eq!(accounts.grow(&payer, waiting, 1, until), Growth::Granted);
+        assert_eq!(evicted(&mut accounts), [(payer.clone(), SHARE)]);
+        assert_eq!(accounts.grow(&payer, stalled, SHARE, until), Growth::Evicted);
+    }
+
+    #[test]
+    fn at_the_limit_clients_without_a_tenant_are_evicted_first_and_then_the_largest_account() {
+        let mut accounts = accounts();
+        let (role, large, small) = (Payer::Principal("role".into()), tenant("large"), tenant("small"));
+        receive(&mut accounts, &role, 10);
+        receive(&mut accounts, &large, SHARES * SHARE - 10);
+        let (id, growth) = receive(&mut accounts, &small, 10);
+        assert_eq!((growth, evicted(&mut accounts)), (Growth::Granted, vec![(role, 10)]));
+        assert_eq!(accounts.grow(&small, id, 11, START), Growth::Granted);
+        assert_eq!(evicted(&mut accounts), [(large, SHARES * SHARE - 10)]);
+    }
+
+    #[test]
+    fn a_request_larger_than_the_limit_is_received_if_no_other_account_needs_memory() {
+        assert_eq!(receive(&mut accounts(), &tenant("a"), 10 * SHARES * SHARE).1, Growth::Granted);
+    }
+
+    proptest! {
+        /// Time stands still, so a deadlock is not resolved by the stall timeout.
+        #[test]
+        fn senders_that_keep_sending_never_deadlock(
+            requests in prop::collection::vec((0..6_u8, 1..3 * SHARE, 1..40_usize), 1..40),
+        ) {
+            let mut accounts = accounts();
+            let mut open = Vec::new();
+            for (payer, size, step) in requests {
+                let payer = tenant(&payer.to_string());
+                let (id, _) = accounts.begin(&payer, Arc::new(|| ()));
+                open.push((payer, id, size, step, 0));
+            }
+            while !open.is_empty() {
+                let mut has_progress = false;
+                open.retain_mut(|(payer, id, size, step, arrived)| {
+                    let growth = accounts.grow(payer, *id, *arrived, START);
+                    assert!(accounts.used() <= accounts.limit || accounts.accounts.len() == 1);
+                    if matches!(growth, Growth::Wait { .. }) {
+                        return true;
+                    }
+                    has_progress = true;
+                    *arrived += *step;
+                    let is_open = growth == Growth::Granted && *arrived < *size;
+                    if !is_open {
+                        accounts.complete(payer, *id, *size, true);
+                        accounts.remove(payer, *id);
+                    }
+                    is_open
+                });
+                prop_assert!(has_progress || !accounts.take_evictions().is_empty());
+            }
+            prop_assert_eq!((accounts.used(), accounts.accounts.len()), (0, 0));
+        }
+    }
+}
