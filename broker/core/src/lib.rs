@@ -10,6 +10,7 @@ pub mod balance;
 pub mod client;
 pub mod config;
 pub mod controller;
+pub mod coordinator;
 pub mod deletion;
 pub mod namespace;
 pub mod protocol;

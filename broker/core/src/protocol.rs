@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
+use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use crate::config::BrokerConfig;
@@ -40,6 +41,11 @@ pub trait Protocol: Send + Sync {
 
     /// Returns the handler for the connections to the ports. Runs once, after [`Self::register`].
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler>;
+
+    /// Runs the protocol's background work, such as its coordinators, until `stop` is given. Does not run if there are no ports.
+    fn run<'a>(&'a self, _service: &'a Arc<BrokerService>, _stop: &'a Signal) -> BoxFuture<'a, ()> {
+        future::ready(()).boxed()
+    }
 
     /// Describes the protocol's clients, for the error that a client gets at the wrong port.
     fn greeting(&self) -> &dyn Greeting;

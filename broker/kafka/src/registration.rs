@@ -15,6 +15,7 @@ use magnetar_broker_core::protocol::{
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
+use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
 
@@ -90,6 +91,10 @@ impl Protocol for KafkaProtocol {
         let config = service.config.kafka.clone().expect("the protocol has ports only if it is configured");
         let node = self.node.get().expect("a protocol is registered before it listens");
         Front::new(self.on(service), config, node.clone())
+    }
+
+    fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
+        self.state.coordinators.keep_running(service, stop).boxed()
     }
 
     fn greeting(&self) -> &dyn Greeting {

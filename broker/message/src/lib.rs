@@ -8,6 +8,7 @@ pub mod compression;
 pub mod contents;
 pub mod conversion;
 pub mod entry;
+pub mod keyed;
 pub mod schemas;
 
 pub use entry::{Entry, Format};

@@ -170,6 +170,13 @@ impl Broker {
         let mut accepting = Vec::new();
         for (protocol, bound) in ports.of_protocols {
             let handler = protocol.listen(&service);
+            let background = {
+                let protocol = Arc::clone(&protocol);
+                let service = Arc::clone(&service);
+                let stop = stop_accepting.clone();
+                async move { protocol.run(&service, &stop).await }
+            };
+            tokio::spawn(background);
             let acceptor = Acceptor::new(&service, Some(protocol), handler, &stop_accepting, &connections);
             accepting.push(tokio::spawn(acceptor.run(bound)));
         }

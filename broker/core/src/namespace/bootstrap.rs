@@ -10,11 +10,14 @@ use super::membership::check_name;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::put;
 
+/// The tenant of the topics that brokers keep for themselves.
+pub(crate) const SYSTEM_TENANT: &str = "pulsar";
+
 /// Tenants of a new cluster: the default one, and the system's own.
-const TENANTS: [&str; 2] = ["public", "pulsar"];
+const TENANTS: [&str; 2] = ["public", SYSTEM_TENANT];
 
 /// Namespaces of a new cluster.
-const NAMESPACES: [(&str, &str); 2] = [("public", "default"), ("pulsar", "system")];
+const NAMESPACES: [(&str, &str); 2] = [("public", "default"), (SYSTEM_TENANT, "system")];
 
 /// Writes cluster, tenants and namespaces in one transaction if the cluster's record is missing; otherwise changes
 /// nothing, so that what an administrator deleted stays deleted. Safe to run from several brokers at once. `Invalid`, and

@@ -38,6 +38,7 @@ mod topic_watch;
 mod written;
 
 pub use bookie_affinity::BookieAffinityGroup;
+pub(crate) use bootstrap::SYSTEM_TENANT;
 pub use bootstrap::bootstrap;
 pub use broker_settings::{BrokerSettings, LOOKUPS};
 pub use error::{LoadError, StoreError};

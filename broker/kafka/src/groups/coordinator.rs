@@ -1,41 +1,22 @@
-//! The task of one coordinator: reads its partition of the groups' topic, then serves requests and appends what they change.
-//!
-//! No answer leaves before everything that preceded it is durable. The task ends with the first write that fails, or when its
-//! topic closes; whatever waits is then told to look for the coordinator again.
+//! The requests that a coordinator of groups serves. Each one runs on the [`Table`] of its shard.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_message::{Format, conversion};
-use magnetar_broker_topic::{AddProducer, InProcess, Origin, ProducerKey, Publish, Read, TopicError};
-use magnetar_common::budget::ByteBudget;
-use magnetar_common::clock::SharedClock;
+use magnetar_broker_core::coordinator::{self, Unavailable};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::shutdown::Signal;
-use magnetar_proto::kafka::record::Record;
-use magnetar_proto::kafka::{Code, batch};
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use magnetar_proto::kafka::Code;
 
 use super::assignors::Subscribed;
 use super::classic::{Join, Joined, SyncRequest, Synced};
 use super::consumer::{Beat, BeatResponse, JOINS, Subscription};
 use super::group::{Committed, Description, Partition, Who};
-use super::outbox::{Answer, Reply};
+use super::outbox::Reply;
 use super::purge::{LastPurge, Purge};
 use super::table::Table;
-use super::{GroupName, SHARDS, migration, records};
-
-/// Requests that wait; beyond it their connections do.
-const WAITING_MAX: usize = 256;
-
-/// Of a read, and of a batch unless one record is larger.
-const BATCH_BYTES: usize = 1 << 20;
-
-/// Written and not durable yet. Beyond it no request is taken.
-const UNSTORED_BYTES_MAX: usize = 8 << 20;
-
-type Request = Box<dyn FnOnce(&mut Table) + Send>;
+use super::{GroupName, STATE_TOPIC, migration};
 
 /// The names that must be resolved before a heartbeat of the consumer protocol is served.
 #[derive(Default)]
@@ -47,64 +28,51 @@ pub(crate) struct HeartbeatContext {
 }
 
 /// The coordinators that run in this broker.
-#[derive(Default)]
-pub(crate) struct Coordinators(Mutex<[Option<Coordinator>; SHARDS as usize]>);
+pub(crate) struct Coordinators(coordinator::Coordinators<Table>);
+
+impl Default for Coordinators {
+    fn default() -> Self {
+        Coordinators(coordinator::Coordinators::new(STATE_TOPIC))
+    }
+}
 
 impl Coordinators {
-    /// The running one, or one that is started now over what `open` connects to.
-    pub(crate) fn get_or_start<F>(
-        &self,
-        shard: u32,
-        clock: &SharedClock,
-        open: impl FnOnce() -> F,
-    ) -> Coordinator
-    where
-        F: Future<Output = Result<InProcess, String>> + Send + 'static,
-    {
-        let slot = &mut self.0.lock()[shard as usize];
-        slot.take_if(|known| known.requests.is_closed());
-        let start = || {
-            let ((requests, requested), loaded) = (mpsc::channel(WAITING_MAX), Signal::new());
-            let seen = LastPurge { count: 0, at: clock.now() };
-            let (opening, clock, done) = (open(), clock.clone(), loaded.clone());
-            tokio::spawn(async move {
-                let ended = async {
-                    run(opening.await?, requested, &done, clock).await.map_err(|error| error.to_string())
-                };
-                if let Err(reason) = ended.await {
-                    tracing::warn!(shard, reason, "a coordinator of Kafka's groups has ended");
-                }
-                done.give();
-            });
-            Coordinator { requests, loaded, last_purge: Arc::new(Mutex::new(seen)), seen }
-        };
-        let running = slot.get_or_insert_with(start);
-        let seen = *running.last_purge.lock();
-        Coordinator { seen, ..running.clone() }
+    /// Returns the coordinator of a shard that this broker serves.
+    pub(crate) async fn get(&self, service: &Arc<BrokerService>, shard: u32) -> Result<Coordinator, Code> {
+        self.0.get(service, shard).await.map(Coordinator::new).map_err(code)
     }
 
-    /// Those that serve.
     pub(crate) fn running(&self) -> Vec<Coordinator> {
-        let all = self.0.lock();
-        all.iter()
-            .flatten()
-            .filter(|one| one.loaded.is_given() && !one.requests.is_closed())
-            .cloned()
-            .collect()
+        self.0.running().into_iter().map(Coordinator::new).collect()
+    }
+
+    /// Starts each coordinator when its bundle arrives, so that sessions and offsets expire without a request.
+    pub(crate) async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
+        self.0.keep_running(service, stop).await;
+    }
+}
+
+fn code(reason: Unavailable) -> Code {
+    match reason {
+        Unavailable::NotCoordinator => Code::NotCoordinator,
+        Unavailable::Loading => Code::CoordinatorLoadInProgress,
     }
 }
 
 /// A handle to a coordinator. Each request obtains its own handle, and is validated after that. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Coordinator {
-    requests: mpsc::Sender<Request>,
-    loaded: Signal,
-    last_purge: Arc<Mutex<LastPurge>>,
-    /// The value of `last_purge` when this handle was obtained.
+    shard: coordinator::Coordinator<Table>,
+    /// The latest purge when this handle was obtained.
     seen: LastPurge,
 }
 
 impl Coordinator {
+    fn new(shard: coordinator::Coordinator<Table>) -> Self {
+        let seen = *shard.shared().lock();
+        Coordinator { shard, seen }
+    }
+
     /// Metadata that was read up to this time must not validate a request: its topic or namespace may have been purged since.
     pub(crate) fn purged_at(&self) -> Duration {
         self.seen.at
@@ -112,39 +80,21 @@ impl Coordinator {
 
     /// Returns when the removal is durable. Idempotent.
     pub(crate) async fn purge(&self, purge: Purge) -> Result<(), Code> {
-        let last_purge = Arc::clone(&self.last_purge);
-        self.call(move |table| {
-            table.purge(purge);
-            *last_purge.lock() = LastPurge { count: table.purges.count(), at: table.out.now };
-            Ok(())
-        })
-        .await
-    }
-
-    /// Resolves when it serves, or has ended.
-    pub(crate) async fn loaded(&self) {
-        self.loaded.given().await;
+        self.shard.call(move |table| table.purge(purge)).await.map_err(code)
     }
 
     async fn ask<T: Send + 'static>(
         &self,
         request: impl FnOnce(&mut Table, Reply<T>) + Send + 'static,
     ) -> Result<T, Code> {
-        let (reply, answer) = oneshot::channel();
-        // If it has ended, the reply is dropped.
-        let _ = self.requests.send(Box::new(move |table| request(table, reply))).await;
-        answer.await.unwrap_or(Err(Code::NotCoordinator))
+        self.shard.ask(request).await.map_err(code)?
     }
 
     async fn call<T: Send + 'static>(
         &self,
         request: impl FnOnce(&mut Table) -> Result<T, Code> + Send + 'static,
     ) -> Result<T, Code> {
-        let answered = move |table: &mut Table, reply| {
-            let outcome = request(table);
-            table.out.answer(reply, outcome);
-        };
-        self.ask(answered).await
+        self.shard.call(request).await.map_err(code)?
     }
 
     /// Waits for the other members.
@@ -277,110 +227,4 @@ impl Coordinator {
         })
         .await
     }
-}
-
-async fn run(
-    mut log: InProcess,
-    mut requests: mpsc::Receiver<Request>,
-    loaded: &Signal,
-    clock: SharedClock,
-) -> Result<(), TopicError> {
-    let key = ProducerKey { connection: log.client().connection(), producer_id: 0 };
-    // Indexed first, and read once this is its producer.
-    log.topic().index().await?;
-    log.topic().add_producer_of(Origin::Broker, AddProducer::shared(key, log.client())).await?;
-    let mut table = load(&log, &clock).await?;
-    loaded.give();
-    let budget = ByteBudget::new(UNSTORED_BYTES_MAX);
-    // Batches are counted from 1. Each answer waits for the one that was written last before it.
-    let (mut written, mut stored, mut answers) = (0, 0, VecDeque::<(u64, Answer)>::new());
-    let mut timer = magnetar_broker_topic::Timer::new(clock.clone());
-    loop {
-        timer.set(Some(table.deadline));
-        let request = tokio::select! {
-            biased;
-            told = log.next() => match told {
-                magnetar_broker_topic::Told::Receipt(receipt) => {
-                    stored = receipt.sequence_id;
-                    None
-                }
-                magnetar_broker_topic::Told::Refused { error, .. } => return Err(error),
-                _ => return Ok(()),
-            },
-            () = timer.expired() => Some(Box::new(Table::on_timer) as Request),
-            Some(request) = requests.recv() => Some(request),
-        };
-        if let Some(request) = request {
-            (table.out.now, table.out.now_ms) = (clock.now(), clock.unix_ms());
-            request(&mut table);
-        }
-        for batch in batches(&mut table) {
-            written += 1;
-            let ticket = budget.acquire(batch.len()).await;
-            log.topic().publish(Publish {
-                key,
-                sequence_id: written,
-                highest_sequence_id: None,
-                is_chunk: false,
-                format: Format::Kafka,
-                headers_and_payload: batch,
-                ticket,
-            });
-        }
-        answers.extend(table.out.answers.drain(..).map(|answer| (written, answer)));
-        while let Some((_, answer)) = answers.pop_front_if(|(needed, _)| *needed <= stored) {
-            answer();
-        }
-    }
-}
-
-async fn load(log: &InProcess, clock: &SharedClock) -> Result<Table, TopicError> {
-    let (mut reader, mut table) = (log.topic().index_reader().await?, Table::new(clock.now()));
-    let bounds = reader.bounds().ok_or_else(TopicError::closed)?;
-    let mut next = bounds.start;
-    while next < bounds.end {
-        let entries = match reader.read(next, BATCH_BYTES).await? {
-            Read::Entries(entries) => entries,
-            Read::Gap(_) => break,
-            Read::Wait(until) => {
-                clock.sleep(until.saturating_sub(clock.now())).await;
-                continue;
-            }
-        };
-        for entry in entries {
-            let foreign = || {
-                TopicError::Persistence(format!(
-                    "entry {} holds no record of a group; this topic is for brokers alone",
-                    entry.position
-                ))
-            };
-            for Record { key, value, .. } in conversion::records(&entry).ok_or_else(foreign)? {
-                let (name, stored) = key.and_then(|key| records::read(key, value)).ok_or_else(foreign)?;
-                table.restore(name, stored);
-            }
-            next = entry.end_index();
-        }
-    }
-    (table.out.now, table.out.now_ms) = (clock.now(), clock.unix_ms());
-    table.finish_restore();
-    // The first pass of the loop writes the records that the restore has produced.
-    table.deadline = table.out.now;
-    Ok(table)
-}
-
-/// Takes the records that wait.
-fn batches(table: &mut Table) -> Vec<bytes::Bytes> {
-    let (mut batches, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let mut waiting = table.out.records.drain(..).peekable();
-    while let Some((key, value)) = waiting.next() {
-        let (offset_delta, timestamp) = (records.len() as u32, table.out.now_ms.cast_signed());
-        let record = Record { offset_delta, timestamp, key: Some(key), value, headers: Vec::new() };
-        bytes += record.bytes_max();
-        records.push(record);
-        if bytes >= BATCH_BYTES || waiting.peek().is_none() {
-            batches.push(batch::build(&std::mem::take(&mut records), offset_delta));
-            bytes = 0;
-        }
-    }
-    batches
 }

@@ -21,6 +21,7 @@ mod topic_names;
 
 use std::fmt;
 
+use magnetar_broker_core::coordinator::StateTopic;
 use magnetar_common::topic_name::NamespaceName;
 
 pub(crate) use assignors::{Assignor, Partitions, Subscribed};
@@ -31,7 +32,10 @@ pub(crate) use group::{Committed, Description, MemberDescription, Partition, Who
 pub(crate) use purge::Purge;
 pub(crate) use topic_names::{parse_topic, spell_topic};
 
-/// Partitions of the topic with the groups. It decides where each group is stored, so it can never change.
+/// The topic that stores the groups of all tenants.
+pub(crate) const STATE_TOPIC: StateTopic =
+    StateTopic { namespace: "kafka", name: "__consumer_offsets", shards: SHARDS };
+
 pub(crate) const SHARDS: u32 = 16;
 
 /// Each namespace has groups of its own.
@@ -50,7 +54,7 @@ impl GroupName {
     }
 
     pub(crate) fn shard(&self) -> u32 {
-        magnetar_proto::checksum::murmur3_32(self.to_string().as_bytes()) % SHARDS
+        STATE_TOPIC.shard_of(&self.to_string())
     }
 }
 

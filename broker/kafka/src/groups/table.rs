@@ -1,10 +1,14 @@
 //! The groups of one coordinator, and what each request does to them. No IO.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use magnetar_broker_core::coordinator::{StateMachine, UnknownRecord};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto::kafka::Code;
+use parking_lot::Mutex;
 
 use super::GroupName;
 use super::assignors::Subscribed;
@@ -12,8 +16,8 @@ use super::classic::{Join, Joined, SyncRequest, Synced};
 use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member};
 use super::group::{Committed, Group, Partition, Who};
 use super::outbox::{Outbox, Reply};
-use super::purge::{History, Purge};
-use super::records::{Stored, StoredGroup};
+use super::purge::{History, LastPurge, Purge};
+use super::records::{self, Stored, StoredGroup};
 
 /// Memory for the groups of one namespace at one coordinator. Beyond it none of them takes a new member or partition.
 pub(super) const NAMESPACE_BYTES_MAX: usize = 16 << 20;
@@ -34,6 +38,8 @@ pub(super) struct Table {
     expire_at: Duration,
     sweep_at: Duration,
     pub(super) purges: History,
+    /// Request handlers read this before they validate a request.
+    last_purge: Arc<Mutex<LastPurge>>,
     pub(super) out: Outbox,
 }
 
@@ -47,6 +53,7 @@ impl Table {
             expire_at: now + EXPIRE_EVERY,
             sweep_at: now + SWEEP_EVERY,
             purges: History::default(),
+            last_purge: Arc::new(Mutex::new(LastPurge { count: 0, at: now })),
             out: Outbox::default(),
         }
     }
@@ -245,6 +252,7 @@ impl Table {
             }
         }
         self.purges.push(purge);
+        *self.last_purge.lock() = LastPurge { count: self.purges.count(), at: self.out.now };
     }
 
     pub(super) fn on_timer(&mut self) {
@@ -271,6 +279,40 @@ impl Table {
                 self.delete(&name).expect("it is there, and empty");
             }
         }
+    }
+}
+
+impl StateMachine for Table {
+    type Shared = Arc<Mutex<LastPurge>>;
+
+    fn new(now: Duration) -> Self {
+        Table::new(now)
+    }
+
+    fn shared(&self) -> Self::Shared {
+        Arc::clone(&self.last_purge)
+    }
+
+    fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord> {
+        let (name, stored) = records::read(key, value).ok_or(UnknownRecord)?;
+        Table::restore(self, name, stored);
+        Ok(())
+    }
+
+    fn finish_restore(&mut self) {
+        Table::finish_restore(self);
+    }
+
+    fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
+    fn on_timer(&mut self) {
+        Table::on_timer(self);
+    }
+
+    fn outbox(&mut self) -> &mut Outbox {
+        &mut self.out
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) use coordination::{groups_namespace, shard_topic};
 
 use crate::groups::Coordinators;
 
-/// The state is empty until a Kafka client connects.
+/// The state is empty on a cluster that no Kafka client has used.
 #[derive(Default)]
 pub(crate) struct State {
     catalog: catalog::Catalog,

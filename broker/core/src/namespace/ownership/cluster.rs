@@ -12,7 +12,7 @@ use magnetar_common::bundles::BundleRange;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{LeaseId, MetadataError, SharedMetadata};
 use magnetar_common::shutdown::Signal;
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_common::{Environment, layout};
 use magnetar_proto::checksum::crc32;
 use tokio::sync::{Mutex, MutexGuard, watch};
@@ -21,7 +21,7 @@ use super::boundaries::Boundaries;
 use super::directory::Directory;
 use super::peers::Peers;
 use super::probe::Probe;
-use super::table::{Bundle, Table};
+use super::table::{Bundle, State, Table};
 use crate::balance::{BrokerRecord, Isolation, Placement};
 use crate::namespace::error::StoreError;
 use crate::namespace::registry::TopicRegistry;
@@ -159,6 +159,15 @@ impl Cluster {
     /// Every bundle that this broker serves or is about to hand over, in order.
     pub fn held(&self) -> Vec<(NamespaceName, BundleRange)> {
         self.table.all()
+    }
+
+    /// Resolves when this broker holds the topic's bundle and is not releasing it, or with `false` when that has ended.
+    pub(crate) async fn wait_until_held(&self, topic: &TopicName, wanted: bool) {
+        let is_held = || self.table.find(topic.namespace(), topic.bundle_hash()) == Some(State::Serving);
+        let mut changes = self.table.changes();
+        while is_held() != wanted {
+            changes.changed().await.expect("the table keeps the sender");
+        }
     }
 
     /// Resolves once this broker takes no bundle any more.

@@ -1,0 +1,59 @@
+//! The contract between a coordinator and its state machine.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+/// The state of one shard. An implementation does no IO and reads the time from its [`Outbox`].
+///
+/// The records of one event can span several entries, so a crash can leave any prefix of them. The machine must restore a valid
+/// state from every prefix, and from a log in which compaction has kept only the last record of each key.
+pub trait StateMachine: Send + 'static {
+    /// State that request handlers read without waiting for the coordinator.
+    type Shared: Clone + Send + Sync + 'static;
+
+    /// Returns the state of an empty shard.
+    fn new(now: Duration) -> Self;
+
+    fn shared(&self) -> Self::Shared;
+
+    /// Applies a stored record. A value of `None` is a tombstone. An error stops the coordinator before it serves anything.
+    fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord>;
+
+    /// Runs after the last stored record and before the first request.
+    fn finish_restore(&mut self);
+
+    /// Returns the time at which [`Self::on_timer`] must run next.
+    fn deadline(&self) -> Duration;
+
+    fn on_timer(&mut self);
+
+    fn outbox(&mut self) -> &mut Outbox;
+}
+
+/// The state machine cannot decode a stored record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnknownRecord;
+
+pub(super) type Answer = Box<dyn FnOnce() + Send>;
+
+/// The time of the current event, and its results.
+#[derive(Default)]
+pub struct Outbox {
+    /// The time on the broker's monotonic clock.
+    pub now: Duration,
+    /// The time in ms since 1970.
+    pub now_ms: u64,
+    /// Keys and values to append. A value of `None` deletes the key.
+    pub records: Vec<(Bytes, Option<Bytes>)>,
+    /// Answers that are sent when the records of this event and of all earlier events are durable.
+    pub answers: Vec<Answer>,
+}
+
+impl Outbox {
+    pub fn answer<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, outcome: T) {
+        // The client may be gone by then.
+        self.answers.push(Box::new(move || drop(reply.send(outcome))));
+    }
+}

@@ -1,0 +1,18 @@
+//! Coordinators: state machines whose state is stored in a sharded, compacted topic of the system.
+//!
+//! A protocol defines a [`StateMachine`] and a [`StateTopic`], and sends its requests through [`Coordinators`]. The broker that
+//! serves a shard replays it into the machine, and answers a request only when every record before the answer is durable. This
+//! module must never know what the records, the requests or the answers mean.
+
+mod handle;
+mod machine;
+mod shards;
+mod state_topic;
+mod task;
+#[cfg(test)]
+mod tests;
+
+pub use handle::{Coordinator, Unavailable};
+pub use machine::{Outbox, StateMachine, UnknownRecord};
+pub use shards::Coordinators;
+pub use state_topic::StateTopic;

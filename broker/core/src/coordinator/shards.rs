@@ -1,0 +1,171 @@
+//! Starts the coordinators of the shards that this broker serves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc};
+
+use super::handle::{Coordinator, Unavailable};
+use super::machine::StateMachine;
+use super::state_topic::StateTopic;
+use super::task::{self, Failure};
+use crate::namespace::{LoadError, Purpose};
+use crate::service::BrokerService;
+
+/// Maximum number of queued requests at one coordinator. Further requests wait in their connections.
+const REQUESTS_MAX: usize = 256;
+
+/// A request waits this long for a coordinator to replay its shard.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The delay before a stopped coordinator is restarted. It doubles while the shard cannot be replayed.
+const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// This broker's coordinators for one state topic.
+pub struct Coordinators<M: StateMachine> {
+    topic: StateTopic,
+    shards: Vec<Shard<M>>,
+}
+
+struct Shard<M: StateMachine> {
+    topic: TopicName,
+    /// The latest coordinator, which may have stopped.
+    coordinator: Mutex<Option<Coordinator<M>>>,
+    started: Notify,
+}
+
+/// The action to take when a shard has never been written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Create,
+    Fail,
+}
+
+impl<M: StateMachine> Coordinators<M> {
+    pub fn new(topic: StateTopic) -> Self {
+        let shard = |number| Shard {
+            topic: topic.shard_topic(number),
+            coordinator: Mutex::new(None),
+            started: Notify::new(),
+        };
+        Coordinators { topic, shards: (0..topic.shards).map(shard).collect() }
+    }
+
+    /// Returns the shard's coordinator once it serves. The first request for a shard creates the shard.
+    pub async fn get(&self, service: &Arc<BrokerService>, shard: u32) -> Result<Coordinator<M>, Unavailable> {
+        let shard = &self.shards[shard as usize];
+        if !service.ownership.is_owned(&shard.topic) {
+            return Err(Unavailable::NotCoordinator);
+        }
+        let coordinator = self.get_or_start(service, shard, IfMissing::Create);
+        if !coordinator.loaded.is_given() {
+            tokio::select! {
+                () = coordinator.loaded.given() => {}
+                () = coordinator.stopped() => return Err(Unavailable::NotCoordinator),
+                () = service.clock.sleep(LOAD_TIMEOUT) => return Err(Unavailable::Loading),
+            }
+        }
+        Ok(coordinator)
+    }
+
+    /// Returns the coordinators that serve now. Starts none.
+    pub fn running(&self) -> Vec<Coordinator<M>> {
+        let latest = self.shards.iter().filter_map(|shard| shard.coordinator.lock().clone());
+        latest.filter(|coordinator| coordinator.loaded.is_given() && !coordinator.has_stopped()).collect()
+    }
+
+    /// Runs a coordinator for each existing shard from the moment at which its bundle arrives, so that the machine's timers fire
+    /// without a request. Returns when `stop` is given.
+    pub async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
+        tokio::select! {
+            biased;
+            () = stop.given() => {}
+            _ = join_all(self.shards.iter().map(|shard| self.supervise(service, shard))) => {}
+        }
+    }
+
+    async fn supervise(&self, service: &Arc<BrokerService>, shard: &Shard<M>) {
+        let mut delay = RESTART_DELAY_MIN;
+        loop {
+            if let Some(cluster) = &service.cluster {
+                cluster.wait_until_held(&shard.topic, true).await;
+            }
+            match service.store.topic_exists(&shard.topic).await {
+                Ok(true) if service.ownership.is_owned(&shard.topic) => {
+                    // A restart must not undo the deletion of the state topic.
+                    let coordinator = self.get_or_start(service, shard, IfMissing::Fail);
+                    coordinator.stopped().await;
+                    if coordinator.loaded.is_given() {
+                        delay = RESTART_DELAY_MIN;
+                    }
+                }
+                Ok(false) => {
+                    shard.wait_for_creation(service).await;
+                    delay = RESTART_DELAY_MIN;
+                }
+                // The lease is in doubt, or the metadata store is unavailable.
+                Ok(true) | Err(_) => {}
+            }
+            service.clock.sleep(delay).await;
+            delay = RESTART_DELAY_MAX.min(2 * delay);
+        }
+    }
+
+    fn get_or_start(
+        &self,
+        service: &Arc<BrokerService>,
+        shard: &Shard<M>,
+        if_missing: IfMissing,
+    ) -> Coordinator<M> {
+        let mut latest = shard.coordinator.lock();
+        if let Some(running) = latest.as_ref().filter(|coordinator| !coordinator.has_stopped()) {
+            return running.clone();
+        }
+        let machine = M::new(service.clock.now());
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
+        let coordinator = Coordinator { requests, loaded: Signal::new(), shared: machine.shared() };
+        let service = Arc::clone(service);
+        let state_topic = self.topic;
+        let topic = shard.topic.clone();
+        let loaded = coordinator.loaded.clone();
+        tokio::spawn(async move {
+            let name = &topic;
+            let run = async move {
+                if if_missing == IfMissing::Create && service.topics.get(name).is_none() {
+                    state_topic.create(&service).await.map_err(LoadError::from)?;
+                }
+                let handle = service.topics.get_or_load_for(name, false, Purpose::Publish).await?;
+                let connection = service.new_client_id();
+                let clock = Arc::clone(&service.clock);
+                drop(service);
+                task::run(machine, handle, connection, queue, loaded, clock).await
+            };
+            let outcome: Result<(), Failure> = run.await;
+            if let Err(error) = outcome {
+                tracing::warn!(%topic, %error, "a coordinator has failed; the broker that serves its shard restarts it");
+            }
+        });
+        shard.started.notify_one();
+        latest.insert(coordinator).clone()
+    }
+}
+
+impl<M: StateMachine> Shard<M> {
+    /// Resolves when the shard may have been created: a request has started its coordinator here, or its bundle has left.
+    async fn wait_for_creation(&self, service: &BrokerService) {
+        let running = self.coordinator.lock().clone().filter(|coordinator| !coordinator.has_stopped());
+        match (running, &service.cluster) {
+            (Some(coordinator), _) => coordinator.stopped().await,
+            (None, None) => self.started.notified().await,
+            (None, Some(cluster)) => tokio::select! {
+                () = self.started.notified() => {}
+                () = cluster.wait_until_held(&self.topic, false) => {}
+            },
+        }
+    }
+}

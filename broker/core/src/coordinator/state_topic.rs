@@ -1,0 +1,73 @@
+//! The name and the creation of a state topic.
+
+use magnetar_common::bundles::Bundles;
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_proto::checksum::murmur3_32;
+use serde_json::{Map, json};
+
+use crate::namespace::{Policies, SYSTEM_TENANT, StoreError, TenantInfo};
+use crate::service::BrokerService;
+
+/// A shard is compacted after this many new bytes. The next coordinator replays them in addition to the compacted state.
+const COMPACTION_THRESHOLD_BYTES: u64 = 4 << 20;
+
+/// A partitioned topic in the system's tenant. Each partition is one shard and has one coordinator.
+#[derive(Clone, Copy, Debug)]
+pub struct StateTopic {
+    /// The namespace's name without the tenant.
+    pub namespace: &'static str,
+    pub name: &'static str,
+    /// The number of shards decides where each key is stored, so it can never change.
+    pub shards: u32,
+}
+
+impl StateTopic {
+    pub fn namespace_name(&self) -> NamespaceName {
+        NamespaceName::new(SYSTEM_TENANT, self.namespace).expect("the name is a constant")
+    }
+
+    pub fn topic_name(&self) -> TopicName {
+        TopicName::new(Domain::Persistent, self.namespace_name(), self.name).expect("the name is a constant")
+    }
+
+    pub fn shard_topic(&self, shard: u32) -> TopicName {
+        self.topic_name().with_partition(shard)
+    }
+
+    /// Returns the shard that stores the entity with this name, such as a group.
+    pub fn shard_of(&self, name: &str) -> u32 {
+        murmur3_32(name.as_bytes()) % self.shards
+    }
+
+    /// Creates the tenant, the namespace and the topic, unless they exist. A shard is created by its first coordinator.
+    pub async fn create(&self, service: &BrokerService) -> Result<(), StoreError> {
+        let store = &service.store;
+        let topic = self.topic_name();
+        if store.partitions(&topic).await?.is_some() {
+            return Ok(());
+        }
+        let clusters = vec![service.config.cluster.clone()];
+        let tenant = TenantInfo { allowed_clusters: clusters.clone(), ..TenantInfo::default() };
+        unless_exists(store.create_tenant(SYSTEM_TENANT, &tenant).await)?;
+        let policies = Policies {
+            replication_clusters: clusters,
+            bundles: Bundles::even(self.shards),
+            ..Policies::default()
+        };
+        unless_exists(store.create_namespace(topic.namespace(), &policies).await)?;
+        // These policies override the brokers' defaults.
+        let own = Map::from_iter([
+            ("compaction_threshold".into(), json!(COMPACTION_THRESHOLD_BYTES)),
+            ("retention_policies".into(), json!({"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})),
+            ("inactive_topic_policies".into(), json!({"deleteWhileInactive": false})),
+        ]);
+        unless_exists(store.create_with_policies(&topic, self.shards, &own, self.shards).await)
+    }
+}
+
+fn unless_exists(outcome: Result<(), StoreError>) -> Result<(), StoreError> {
+    match outcome {
+        Err(StoreError::Exists(_)) => Ok(()),
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,119 @@
+//! The task of one coordinator: it replays the shard, then serves requests and appends their records.
+//!
+//! The task stops at the first write that fails, and when its topic closes. The machine's state is then discarded together with all
+//! answers that have not been sent, so no client ever sees state that is not durable.
+
+use std::collections::VecDeque;
+
+use magnetar_broker_message::keyed;
+use magnetar_broker_topic::{ConnectionId, Handle, Read, Timer, TopicError};
+use magnetar_common::budget::ByteBudget;
+use magnetar_common::clock::SharedClock;
+use magnetar_common::shutdown::Signal;
+use magnetar_proto::ids::Position;
+use tokio::sync::mpsc;
+
+use super::handle::Request;
+use super::machine::{Answer, StateMachine, UnknownRecord};
+use crate::client::{ClientError, Producer, ProducerEvent};
+use crate::namespace::LoadError;
+
+/// No request is served while this many bytes wait to become durable.
+const PENDING_BYTES_MAX: usize = 8 << 20;
+
+/// The reason why a coordinator stopped although its topic was not closed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error(transparent)]
+    Topic(#[from] TopicError),
+    #[error(transparent)]
+    Append(#[from] ClientError),
+    #[error("entry {0} holds an unknown record; only brokers may write to this topic")]
+    UnknownRecord(Position),
+}
+
+pub(super) async fn run<M: StateMachine>(
+    mut machine: M,
+    topic: Handle,
+    connection: ConnectionId,
+    mut requests: mpsc::Receiver<Request<M>>,
+    loaded: Signal,
+    clock: SharedClock,
+) -> Result<(), Failure> {
+    // The topic must assign indexes before the first append.
+    topic.index().await?;
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let budget = ByteBudget::new(PENDING_BYTES_MAX);
+    let mut producer = Producer::internal(topic.clone(), connection, keyed::FORMAT, budget, sender).await?;
+    replay(&mut machine, &topic, &clock).await?;
+    set_time(&mut machine, &clock);
+    machine.finish_restore();
+    loaded.give();
+
+    // Entries are counted from 1, and `durable <= appended`. Each answer waits for the last entry that was appended before it.
+    let mut appended = 0;
+    let mut durable = 0;
+    let mut answers = VecDeque::<(u64, Answer)>::new();
+    let mut timer = Timer::new(clock.clone());
+    loop {
+        let outbox = machine.outbox();
+        for entry in keyed::encode(std::mem::take(&mut outbox.records), outbox.now_ms) {
+            appended += 1;
+            producer.send(appended, entry).await;
+        }
+        answers.extend(machine.outbox().answers.drain(..).map(|answer| (appended, answer)));
+        while let Some((_, answer)) = answers.pop_front_if(|(needed, _)| *needed <= durable) {
+            answer();
+        }
+        timer.set(Some(machine.deadline()));
+        tokio::select! {
+            biased;
+            event = events.recv() => match event {
+                Some(ProducerEvent::Outcome { tag, result }) => {
+                    result?;
+                    assert_eq!(tag, durable + 1, "entries become durable in order");
+                    durable = tag;
+                }
+                Some(ProducerEvent::Closed { .. }) | None => return Ok(()),
+            },
+            () = timer.expired() => {
+                set_time(&mut machine, &clock);
+                machine.on_timer();
+            }
+            Some(request) = requests.recv() => {
+                set_time(&mut machine, &clock);
+                request(&mut machine);
+            }
+        }
+    }
+}
+
+fn set_time(machine: &mut impl StateMachine, clock: &SharedClock) {
+    let outbox = machine.outbox();
+    outbox.now = clock.now();
+    outbox.now_ms = clock.unix_ms();
+}
+
+async fn replay(machine: &mut impl StateMachine, topic: &Handle, clock: &SharedClock) -> Result<(), Failure> {
+    let mut reader = topic.index_reader().await?;
+    let bounds = reader.bounds().ok_or_else(TopicError::closed)?;
+    let mut next = bounds.start;
+    while next < bounds.end {
+        match reader.read(next, keyed::ENTRY_BYTES).await? {
+            Read::Entries(entries) => {
+                for entry in entries {
+                    let unknown = |UnknownRecord| Failure::UnknownRecord(entry.position);
+                    for (key, value) in keyed::decode(&entry).ok_or(UnknownRecord).map_err(unknown)? {
+                        machine.restore(key, value).map_err(unknown)?;
+                    }
+                    next = entry.end_index();
+                }
+            }
+            Read::Gap(end) => next = end,
+            Read::Wait(until) => clock.sleep(until.saturating_sub(clock.now())).await,
+        }
+    }
+    Ok(())
+}
