@@ -9,6 +9,7 @@ use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
+use super::bootstrap::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::policies::{BY_CLUSTER, Policies};
 use super::store::NamespaceStore;
@@ -69,6 +70,24 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("subscribeThrottlingRatePerConsumer", Kind::Number, "clusterSubscribeRate/subscribeThrottlingRatePerConsumer"),
     ("subscriptionExpirationTimeMinutes", Kind::Number, "subscription_expiration_time_minutes"),
     ("ttlDurationDefaultInSeconds", Kind::Number, "message_ttl_in_seconds"),
+];
+
+/// The policies that limit a tenant or discard its messages. Their defaults do not apply to the system's tenant.
+const LIMITS: [&str; 14] = [
+    "backlog_quota_map",
+    "clusterSubscribeRate",
+    "max_consumers_per_subscription",
+    "max_consumers_per_topic",
+    "max_producers_per_topic",
+    "max_subscriptions_per_topic",
+    "max_topics_per_namespace",
+    "max_unacked_messages_per_consumer",
+    "max_unacked_messages_per_subscription",
+    "message_ttl_in_seconds",
+    "publishMaxMessageRate",
+    "subscriptionDispatchRate",
+    "subscription_expiration_time_minutes",
+    "topicDispatchRate",
 ];
 
 /// Returns the value that holds while a setting is unset.
@@ -142,6 +161,16 @@ impl BrokerSettings {
 
     pub fn into_texts(self) -> BTreeMap<String, String> {
         self.texts
+    }
+
+    fn without_limits(&self) -> BrokerSettings {
+        let mut texts = self.texts.clone();
+        for (name, _, path) in SETTINGS {
+            if path.split('/').next().is_some_and(|property| LIMITS.contains(&property)) {
+                texts.remove(*name);
+            }
+        }
+        BrokerSettings { texts }
     }
 
     /// Sets the policies that are unset. `cluster`: whose value it is, where a record holds one for each.
@@ -252,7 +281,10 @@ impl NamespaceStore {
     /// The namespace's policies, completed by the brokers' settings.
     pub async fn policies_in_force(&self, name: &NamespaceName) -> Result<Option<Policies>, StoreError> {
         let Some(mut policies) = self.namespace(name).await? else { return Ok(None) };
-        let settings = self.broker_settings().await?;
+        let mut settings = self.broker_settings().await?;
+        if name.tenant() == SYSTEM_TENANT {
+            settings = Arc::new(settings.without_limits());
+        }
         let cluster = self.own_cluster().unwrap_or_default();
         settings.complete(&mut policies, cluster);
         Ok(Some(policies))

@@ -10,6 +10,7 @@ use magnetar_common::topic_name::NamespaceName;
 use magnetar_ledger::placement::Isolation;
 use serde_json::{Map, Value};
 
+use super::bootstrap::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::policies::BY_CLUSTER;
 use super::store::NamespaceStore;
@@ -90,14 +91,17 @@ impl NamespaceStore {
         Ok(Ceilings::new(self.resource_groups(tenant, joined).await?.iter().map(|(_, record)| record)))
     }
 
-    /// The groups that exist of `cluster:NAME`, `tenant:NAME` and the one that a namespace has joined.
+    /// Returns the groups that exist among `cluster:NAME`, `tenant:NAME` and the one that a namespace has joined. The cluster's
+    /// limits are for its tenants, so they do not apply to the system's own topics.
     async fn resource_groups(
         &self,
         tenant: &str,
         joined: Option<&Value>,
     ) -> Result<Vec<(String, Value)>, StoreError> {
-        let chain =
-            [format!("cluster:{}", self.own_cluster().unwrap_or_default()), format!("tenant:{tenant}")];
+        let mut chain = vec![format!("tenant:{tenant}")];
+        if tenant != SYSTEM_TENANT {
+            chain.push(self.cluster_group());
+        }
         let existing = self.resource_group_names().await?;
         let names = existing
             .iter()
@@ -108,6 +112,11 @@ impl NamespaceStore {
             Ok::<_, StoreError>(record.map(|record| (name, record)))
         };
         Ok(try_join_all(names.into_iter().map(read)).await?.into_iter().flatten().collect())
+    }
+
+    /// Returns the name of the resource group that holds this cluster's limits.
+    pub(super) fn cluster_group(&self) -> String {
+        format!("cluster:{}", self.own_cluster().unwrap_or_default())
     }
 
     /// As read since the last change: every new topic asks, and mostly there are none.

@@ -6,10 +6,10 @@
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part};
 
+use super::bootstrap::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::store::NamespaceStore;
 
-const TENANT: &str = "pulsar";
 /// Another name than that of Pulsar's heartbeats, which belong to its brokers.
 const TOPIC: &str = "magnetar-healthcheck";
 
@@ -18,14 +18,14 @@ pub fn heartbeat_of(broker: &str) -> Option<TopicName> {
     // Around an IPv6 address.
     let namespace = broker.replace(['[', ']'], "");
     check_part(&namespace, "broker").ok()?;
-    let namespace = NamespaceName::new(TENANT, &namespace).ok()?;
+    let namespace = NamespaceName::new(SYSTEM_TENANT, &namespace).ok()?;
     TopicName::new(Domain::Persistent, namespace, TOPIC).ok()
 }
 
 /// Whether a topic is one of these.
 pub fn is_heartbeat(topic: &TopicName) -> bool {
     topic.local() == TOPIC
-        && topic.namespace().tenant() == TENANT
+        && topic.namespace().tenant() == SYSTEM_TENANT
         && topic.domain() == Domain::Persistent
         && topic.namespace().as_str() != "pulsar/system"
 }
@@ -33,7 +33,7 @@ pub fn is_heartbeat(topic: &TopicName) -> bool {
 impl NamespaceStore {
     /// Those that are stored, also of brokers that are gone.
     pub async fn heartbeats(&self) -> Result<Vec<TopicName>, StoreError> {
-        let namespaces = self.records.names(&format!("{}/{TENANT}", layout::MANAGED_LEDGERS)).await?;
+        let namespaces = self.records.names(&format!("{}/{SYSTEM_TENANT}", layout::MANAGED_LEDGERS)).await?;
         let mut found = Vec::new();
         for topic in namespaces.iter().filter_map(|namespace| heartbeat_of(namespace)) {
             if is_heartbeat(&topic) && self.topic_exists(&topic).await? {
