@@ -53,7 +53,12 @@ impl Context {
         // Versions 2 to 4 have the field. As in Kafka, every value but -1 counts from now.
         let expires_ms = (header.version <= 4 && request.retention_time_ms != -1)
             .then(|| self.service.clock.unix_ms().saturating_add_signed(request.retention_time_ms));
-        let found = self.coordinator_for_write(request.group_id.as_str()).await;
+        let throttled = async {
+            let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
+            coordinator.throttle().await?;
+            Ok::<_, Refusal>((coordinator, group))
+        };
+        let found = throttled.await;
         for topic in request.topics {
             let mut partitions = Vec::new();
             for asked in &topic.partitions {

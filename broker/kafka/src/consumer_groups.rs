@@ -77,8 +77,18 @@ impl Context {
             .server_assignor
             .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
             .transpose()?;
-        let HeartbeatContext { subscription: known, classic_topics } =
+        let HeartbeatContext { subscription: known, client, classic_topics } =
             coordinator.heartbeat_context(group.clone(), who.clone()).await?;
+        let is_update = who.generation == 0
+            || request.subscribed_topic_names.is_some()
+            || request.subscribed_topic_regex.is_some()
+            || request.rebalance_timeout_ms >= 0
+            || assignor.is_some()
+            || client != (client_id(header), self.host());
+        // A plain heartbeat is never throttled: the member would lose its partitions.
+        if is_update && who.generation >= 0 {
+            coordinator.throttle().await?;
+        }
         let subscription = Subscription {
             names: request
                 .subscribed_topic_names

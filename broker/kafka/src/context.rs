@@ -182,7 +182,10 @@ impl Context {
     /// Of a group that this broker coordinates.
     pub(super) async fn coordinator(&self, name: &str) -> Result<(Coordinator, GroupName), Refusal> {
         let group = self.group(name).await?;
-        Ok((self.front.kafka.coordinator(group.shard()).await?, group))
+        let coordinator = self.front.kafka.coordinator(group.shard()).await?;
+        let quota = self.service.publish_quota(&self.namespace).await;
+        let quota = quota.map_err(|error| Refusal::new(Code::CoordinatorLoadInProgress, error))?;
+        Ok((coordinator.charged_to(quota), group))
     }
 
     /// Like [`Self::coordinator`], for a request that can create the group. The namespace must exist.

@@ -158,6 +158,7 @@ impl Context {
                 .collect(),
             topics: None,
         };
+        coordinator.throttle().await?;
         if coordinator.has_consumers(group.clone()).await? {
             let topics = self.visible_topics(&join.topic_names()).await;
             join.topics = Some(topics.map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress))?);

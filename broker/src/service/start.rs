@@ -154,6 +154,7 @@ impl Broker {
             peer_tls,
         );
         service.ledgers = Some(ledgers);
+        service.resource_groups = Arc::clone(&groups);
         service.protocols = protocols;
         let service = Arc::new(service);
         entries.belongs_to(&service);

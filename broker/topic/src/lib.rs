@@ -63,7 +63,7 @@ pub use in_process::{InProcess, Told, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
 pub use publishing::{ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
-pub use rates::ResourceGroups;
+pub use rates::{PublishQuota, ResourceGroups};
 pub use request::{
     AccessMode, Acked, Acks, AddProducer, CloseReason, ConsumerKey, InitialPosition, KeySharedPolicy,
     LastMessageId, Origin, PeekedEntry, ProducerKey, ProducerReady, Publish, SeekTarget, StartPosition,

@@ -1,11 +1,18 @@
 //! The handle through which requests reach a running coordinator.
 
+use std::time::Duration;
+
+use magnetar_broker_topic::PublishQuota;
+use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
 use tokio::sync::{mpsc, oneshot};
 
 use super::machine::StateMachine;
 
-/// The reason why a coordinator did not answer. Clients retry in both cases.
+/// A request that would wait longer for its quota is refused. Later requests on its connection, such as heartbeats, wait behind it.
+const THROTTLE_MAX: Duration = Duration::from_secs(3);
+
+/// The reason why a coordinator did not serve a request. Clients retry in all cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// A request that was already sent may or may not have taken effect.
@@ -13,6 +20,8 @@ pub enum Unavailable {
     NotCoordinator,
     #[error("the coordinator is still reading its shard; retry")]
     Loading,
+    #[error("the tenant has used up its publish rate; retry")]
+    Throttled,
 }
 
 pub(super) type Request<M> = Box<dyn FnOnce(&mut M) + Send>;
@@ -23,6 +32,8 @@ pub struct Coordinator<M: StateMachine> {
     /// Given when the shard has been replayed.
     pub(super) loaded: Signal,
     pub(super) shared: M::Shared,
+    pub(super) quota: PublishQuota,
+    pub(super) clock: SharedClock,
 }
 
 impl<M: StateMachine> Clone for Coordinator<M> {
@@ -31,6 +42,8 @@ impl<M: StateMachine> Clone for Coordinator<M> {
             requests: self.requests.clone(),
             loaded: self.loaded.clone(),
             shared: self.shared.clone(),
+            quota: self.quota.clone(),
+            clock: self.clock.clone(),
         }
     }
 }
@@ -40,6 +53,24 @@ impl<M: StateMachine> Coordinator<M> {
         &self.shared
     }
 
+    /// Charges the records of each request through this handle to a quota. Each record counts as one message.
+    pub fn charged_to(self, quota: PublishQuota) -> Self {
+        Coordinator { quota, ..self }
+    }
+
+    /// Waits until earlier charges are paid. The caller awaits this before a request that a client could repeat to write without
+    /// limit. It does not check again after the wait, so that busy producers of the same tenant cannot starve the request.
+    pub async fn throttle(&self) -> Result<(), Unavailable> {
+        let delay = self.quota.delay(self.clock.now());
+        if delay > THROTTLE_MAX {
+            return Err(Unavailable::Throttled);
+        }
+        if !delay.is_zero() {
+            self.clock.sleep(delay).await;
+        }
+        Ok(())
+    }
+
     /// Runs a request that the machine answers through [`Outbox::answer`](super::Outbox::answer), during this event or a later one.
     /// A request that has been queued runs even if the caller is cancelled.
     pub async fn ask<T: Send + 'static>(
@@ -47,8 +78,16 @@ impl<M: StateMachine> Coordinator<M> {
         request: impl FnOnce(&mut M, oneshot::Sender<T>) + Send + 'static,
     ) -> Result<T, Unavailable> {
         let (reply, answer) = oneshot::channel();
+        let quota = self.quota.clone();
+        let charged = move |machine: &mut M| {
+            request(machine, reply);
+            let outbox = machine.outbox();
+            if !outbox.records.is_empty() {
+                quota.charge(outbox.records.len() as u64, outbox.record_bytes() as u64, outbox.now);
+            }
+        };
         // If the coordinator has stopped, the reply is dropped with the request.
-        let _ = self.requests.send(Box::new(move |machine| request(machine, reply))).await;
+        let _ = self.requests.send(Box::new(charged)).await;
         answer.await.map_err(|_| Unavailable::NotCoordinator)
     }
 

@@ -52,6 +52,10 @@ pub struct Outbox {
 }
 
 impl Outbox {
+    pub(super) fn record_bytes(&self) -> usize {
+        self.records.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
+    }
+
     pub fn answer<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, outcome: T) {
         // The client may be gone by then.
         self.answers.push(Box::new(move || drop(reply.send(outcome))));

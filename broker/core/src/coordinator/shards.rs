@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use magnetar_broker_topic::PublishQuota;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
@@ -128,7 +129,13 @@ impl<M: StateMachine> Coordinators<M> {
         }
         let machine = M::new(service.clock.now());
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-        let coordinator = Coordinator { requests, loaded: Signal::new(), shared: machine.shared() };
+        let coordinator = Coordinator {
+            requests,
+            loaded: Signal::new(),
+            shared: machine.shared(),
+            quota: PublishQuota::default(),
+            clock: Arc::clone(&service.clock),
+        };
         let service = Arc::clone(service);
         let state_topic = self.topic;
         let topic = shard.topic.clone();

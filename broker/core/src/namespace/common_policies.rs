@@ -19,7 +19,7 @@ use super::store::NamespaceStore;
 pub(super) struct CommonPolicies {
     policies: Map<String, Value>,
     isolation: Isolation,
-    resource_groups: Vec<ResourceGroup>,
+    pub(super) resource_groups: Vec<ResourceGroup>,
     ceilings: Ceilings,
     pub(super) grants: Arc<Grants>,
 }

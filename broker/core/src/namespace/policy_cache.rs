@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join};
 use magnetar_broker_message::schemas::Rule;
-use magnetar_broker_topic::policies::{Grants, PolicyError, PolicySource, TopicPolicies};
+use magnetar_broker_topic::policies::{Grants, PolicyError, PolicySource, ResourceGroup, TopicPolicies};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value};
@@ -63,6 +63,17 @@ impl PolicyCache {
     pub async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, StoreError> {
         let (common, own) = try_join(self.common(topic.namespace()), self.own(topic)).await?;
         Ok(common.schema_rule(&own))
+    }
+
+    /// Returns the resource groups of a namespace and of its tenant, without that of the cluster.
+    pub(crate) async fn tenant_groups(
+        &self,
+        namespace: &NamespaceName,
+    ) -> Result<Vec<ResourceGroup>, StoreError> {
+        let cluster = self.store.cluster_group();
+        let mut groups = self.common(namespace).await?.resource_groups.clone();
+        groups.retain(|group| group.name != cluster);
+        Ok(groups)
     }
 
     /// The clusters that serve a namespace, as far as it names any.

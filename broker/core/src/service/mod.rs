@@ -16,12 +16,14 @@ mod lookups;
 mod non_persistent;
 pub mod partitions;
 pub mod peers;
+mod quotas;
 mod searches;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_message::schemas::is_of_bytes;
+use magnetar_broker_topic::ResourceGroups;
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
@@ -92,6 +94,10 @@ pub struct BrokerService {
     limited_budgets: budgets::LimitedBudgets,
     /// The memory of large requests that are being received or handled.
     pub request_memory: RequestMemory,
+    /// The rates that the topics of tenants and resource groups share.
+    #[doc(hidden)]
+    pub resource_groups: Arc<ResourceGroups>,
+    publish_quotas: quotas::PublishQuotas,
     pub metadata: SharedMetadata,
     pub clock: SharedClock,
     pub random: SharedRandom,
@@ -141,6 +147,8 @@ impl BrokerService {
             connections: Connections::default(),
             lookups: Default::default(),
             shares: Default::default(),
+            resource_groups: Arc::default(),
+            publish_quotas: Default::default(),
             limited_budgets: Default::default(),
             request_memory: RequestMemory::new(Arc::clone(&environment.clock)),
             publish_budget: ByteBudget::new(config.publish_buffer_bytes),

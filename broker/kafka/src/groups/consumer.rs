@@ -160,10 +160,6 @@ impl Consumers {
         self.members.is_empty()
     }
 
-    pub(super) fn subscription(&self, member: &str) -> Subscription {
-        self.members.get(member).map(|member| member.profile.subscription.clone()).unwrap_or_default()
-    }
-
     pub(super) fn heartbeat(&mut self, beat: Beat, now: Duration) -> Result<BeatResponse, Code> {
         let (who, owned) = (&beat.who, &beat.owned);
         let (id, epoch) = (&who.member, who.generation);
@@ -294,6 +290,10 @@ impl Consumers {
         };
         let member = self.members.get_mut(&id).expect("it was found");
         if who.generation == PAUSES && member.profile.instance.is_some() && !member.is_classic() {
+            if member.epoch == PAUSES {
+                // A repeated request must not store the member again: it is not throttled.
+                return Ok(());
+            }
             (member.epoch, member.former_epoch, member.due) = (PAUSES, LEAVES, None);
             member.revoked.clear();
         } else {

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use magnetar_broker_core::coordinator::{self, Unavailable};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::PublishQuota;
 use magnetar_common::shutdown::Signal;
 use magnetar_proto::kafka::Code;
 
 use super::assignors::Subscribed;
 use super::classic::{Join, Joined, SyncRequest, Synced};
-use super::consumer::{Beat, BeatResponse, JOINS, Subscription};
+use super::consumer::{Beat, BeatResponse, JOINS, Member, Subscription};
 use super::group::{Committed, Description, Partition, Who};
 use super::outbox::Reply;
 use super::purge::{LastPurge, Purge};
@@ -23,6 +24,8 @@ use super::{GroupName, STATE_TOPIC, migration};
 pub(crate) struct HeartbeatContext {
     /// The member's last subscription. A heartbeat leaves out the parts that have not changed.
     pub(crate) subscription: Subscription,
+    /// The member's last client id and host.
+    pub(crate) client: (String, String),
     /// The topics of the current members, if the heartbeat joins a classic group.
     pub(crate) classic_topics: BTreeSet<String>,
 }
@@ -55,7 +58,7 @@ impl Coordinators {
 fn code(reason: Unavailable) -> Code {
     match reason {
         Unavailable::NotCoordinator => Code::NotCoordinator,
-        Unavailable::Loading => Code::CoordinatorLoadInProgress,
+        Unavailable::Loading | Unavailable::Throttled => Code::CoordinatorLoadInProgress,
     }
 }
 
@@ -71,6 +74,16 @@ impl Coordinator {
     fn new(shard: coordinator::Coordinator<Table>) -> Self {
         let seen = *shard.shared().lock();
         Coordinator { shard, seen }
+    }
+
+    /// Charges what the requests through this handle write to a tenant's publish rate.
+    pub(crate) fn charged_to(self, quota: PublishQuota) -> Self {
+        Coordinator { shard: self.shard.charged_to(quota), ..self }
+    }
+
+    /// Waits for that rate. Commits, joins and changes of a member call this first; each other write follows from one of those.
+    pub(crate) async fn throttle(&self) -> Result<(), Code> {
+        self.shard.throttle().await.map_err(code)
     }
 
     /// Metadata that was read up to this time must not validate a request: its topic or namespace may have been purged since.
@@ -157,7 +170,12 @@ impl Coordinator {
             let mut context = HeartbeatContext::default();
             let Some(group) = table.groups.get(&name) else { return Ok(context) };
             match &group.consumers {
-                Some(consumers) => context.subscription = consumers.subscription(&who.member),
+                Some(consumers) => {
+                    if let Some(Member { profile, .. }) = consumers.members.get(&who.member) {
+                        context.subscription = profile.subscription.clone();
+                        context.client = (profile.client_id.clone(), profile.host.clone());
+                    }
+                }
                 None if who.generation == JOINS => {
                     context.classic_topics = migration::topic_names(&group.classic)
                 }

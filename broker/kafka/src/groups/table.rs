@@ -215,7 +215,9 @@ impl Table {
                 if read.contains(&partition.0) {
                     return Code::GroupSubscribedToTopic;
                 }
-                group.store_offset(name, partition, None, out);
+                if group.offsets().contains_key(&partition) {
+                    group.store_offset(name, partition, None, out);
+                }
                 Code::None
             };
             partitions.into_iter().map(delete).collect()

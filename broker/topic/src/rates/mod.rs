@@ -1,9 +1,11 @@
 //! Rates: how much passes, and how much may.
 
 mod counter;
+mod quota;
 mod resource_groups;
 mod throttle;
 
 pub(super) use counter::Counter;
+pub use quota::PublishQuota;
 pub use resource_groups::ResourceGroups;
 pub(super) use throttle::{Allowance, Shared, Throttle};

@@ -109,3 +109,16 @@ fn a_classic_group_with_an_unreadable_assignment_is_not_upgraded_and_not_disturb
     assert_eq!(world.beat("c", 3, &[]), Err(Code::UnknownMemberId));
     assert_eq!((world.heartbeat("a", 1), world.table.out.records.len()), (Ok(()), 0));
 }
+
+#[test]
+fn a_repeated_pause_and_the_deletion_of_a_missing_offset_store_nothing() {
+    let mut world = World::new();
+    let beat = |epoch| Beat { who: Who { instance: Some("i".into()), ..who("a", epoch) }, ..Beat::default() };
+    for epoch in [0, -2] {
+        world.table.consumer_heartbeat(&world.name, beat(epoch)).unwrap();
+    }
+    world.store();
+    world.table.consumer_heartbeat(&world.name, beat(-2)).unwrap();
+    assert_eq!(world.table.delete_offsets(&world.name, vec![offset(0, 0, 0).0]), Ok(vec![Code::None]));
+    assert_eq!(world.table.out.records, []);
+}
