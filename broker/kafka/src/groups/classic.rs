@@ -14,6 +14,7 @@ use magnetar_proto::kafka::Code;
 use super::assignors::Subscribed;
 use super::embedded::{self, PROTOCOL_TYPE};
 use super::group::{MEMBERS_MAX, MemberDescription, Who};
+use super::headroom::{Growth, Headroom};
 use super::outbox::{Outbox, Reply};
 
 /// A group that was empty waits until no member has come for so long: they mostly start together.
@@ -112,8 +113,7 @@ impl Member {
     }
 
     fn told_bytes(&self) -> usize {
-        let texts = self.client_id.len() + self.instance.as_ref().map_or(0, String::len);
-        size_of::<Member>() + 2 * texts + protocols_bytes(&self.protocols)
+        member_bytes(&self.client_id, &self.instance, &self.protocols)
     }
 
     pub(super) fn refuse(&mut self, code: Code, out: &mut Outbox) {
@@ -193,6 +193,26 @@ impl Classic {
             }
         }
         out.answer(reply, Ok(joined));
+    }
+
+    /// Returns the member that a join updates or, if it is a static member, replaces.
+    pub(super) fn rejoining(&self, who: &Who) -> Option<&Member> {
+        self.members.get(self.holder(&who.instance).unwrap_or(&who.member))
+    }
+
+    pub(super) fn join_growth(&self, join: &Join) -> Growth {
+        let known = self.rejoining(&join.who);
+        let instance = known.map_or(&join.who.instance, |member| &member.instance);
+        Growth::between(
+            known.map(Member::told_bytes),
+            member_bytes(&join.client_id, instance, &join.protocols),
+        )
+    }
+
+    fn assignment_growth(&self, assignments: &HashMap<String, Bytes>) -> Growth {
+        let before = self.members.values().map(|member| member.assignment.len()).sum();
+        let after = self.members.keys().filter_map(|id| assignments.get(id)).map(Bytes::len).sum();
+        Growth::between(Some(before), after)
     }
 
     /// The id under which it joins.
@@ -276,7 +296,13 @@ impl Classic {
         }
     }
 
-    pub(super) fn sync(&mut self, mut sync: SyncRequest, reply: Reply<Synced>, out: &mut Outbox) {
+    pub(super) fn sync(
+        &mut self,
+        mut sync: SyncRequest,
+        headroom: Headroom,
+        reply: Reply<Synced>,
+        out: &mut Outbox,
+    ) {
         let differs = |told: &Option<String>, known: &str| told.as_ref().is_some_and(|told| told != known);
         let refusal = match self.state {
             State::Preparing { .. } => Some(Code::RebalanceInProgress),
@@ -284,6 +310,12 @@ impl Classic {
                 || differs(&sync.protocol, &self.protocol) =>
             {
                 Some(Code::InconsistentGroupProtocol)
+            }
+            State::Completing
+                if sync.who.member == self.leader
+                    && !headroom.allows(self.assignment_growth(&sync.assignments)) =>
+            {
+                Some(Code::GroupMaxSizeReached)
             }
             _ => None,
         };
@@ -492,6 +524,12 @@ impl Classic {
         };
         self.members.iter().map(describe).collect()
     }
+}
+
+/// Returns the memory that a member takes without its assignment.
+fn member_bytes(client_id: &str, instance: &Option<String>, protocols: &[(String, Bytes)]) -> usize {
+    let texts = client_id.len() + instance.as_ref().map_or(0, String::len);
+    size_of::<Member>() + 2 * texts + protocols_bytes(protocols)
 }
 
 pub(super) fn protocols_bytes(protocols: &[(String, Bytes)]) -> usize {

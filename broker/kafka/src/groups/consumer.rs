@@ -11,6 +11,7 @@ use magnetar_proto::kafka::Code;
 
 use super::assignors::{self, Assignor, Partitions, Subscribed};
 use super::group::{MEMBERS_MAX, MemberDescription, Who};
+use super::headroom::{Growth, Headroom};
 
 /// Kafka's default session timeout.
 pub(super) const SESSION: Duration = Duration::from_secs(45);
@@ -24,6 +25,9 @@ pub(super) const PARTITIONS_MAX: usize = 10_000;
 
 /// Maximum size of one member's topic names. With `PARTITIONS_MAX` it keeps the member's record well below the size of an entry.
 const NAMES_BYTES_MAX: usize = 1 << 20;
+
+/// The memory that is counted for each partition in a member's target.
+const PARTITION_BYTES: usize = 96;
 
 /// Member epochs with a special meaning. A static member pauses when it leaves and will come back.
 pub(super) const JOINS: i32 = 0;
@@ -111,6 +115,13 @@ impl Profile {
         Ok(())
     }
 
+    /// Returns the memory that a member with this profile takes without its partitions.
+    fn member_bytes(&self) -> usize {
+        let texts = self.names().chain([&self.client_id, &self.subscription.pattern]).map(String::len);
+        let protocols = self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
+        size_of::<Member>() + texts.chain(protocols).map(|bytes| 64 + bytes).sum::<usize>()
+    }
+
     fn names(&self) -> impl Iterator<Item = &String> {
         self.subscription.names.iter().chain(self.topics.iter().map(|topic| &topic.name))
     }
@@ -136,12 +147,7 @@ impl Member {
     }
 
     fn bytes(&self) -> usize {
-        let Profile { client_id, subscription, protocols, .. } = &self.profile;
-        let texts = self.profile.names().chain([client_id, &subscription.pattern]).map(String::len);
-        let protocols = protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
-        size_of::<Member>()
-            + 96 * self.target.len()
-            + texts.chain(protocols).map(|bytes| 64 + bytes).sum::<usize>()
+        self.profile.member_bytes() + PARTITION_BYTES * self.target.len()
     }
 }
 
@@ -160,7 +166,12 @@ impl Consumers {
         self.members.is_empty()
     }
 
-    pub(super) fn heartbeat(&mut self, beat: Beat, now: Duration) -> Result<BeatResponse, Code> {
+    pub(super) fn heartbeat(
+        &mut self,
+        beat: Beat,
+        headroom: Headroom,
+        now: Duration,
+    ) -> Result<BeatResponse, Code> {
         let (who, owned) = (&beat.who, &beat.owned);
         let (id, epoch) = (&who.member, who.generation);
         if epoch < JOINS {
@@ -186,9 +197,11 @@ impl Consumers {
         profile.check_size()?;
         let is_new = if epoch == JOINS {
             self.check_released(who)?;
+            self.check_growth(id, &profile, headroom)?;
             self.admit(id, &who.instance)?
         } else {
             self.check_epoch(who, owned.as_ref())?;
+            self.check_growth(id, &profile, headroom)?;
             false
         };
         let member = self.members.get_mut(id).expect("it was admitted or checked");
@@ -244,6 +257,32 @@ impl Consumers {
                 Err(Code::UnreleasedInstanceId)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Returns the member that a request updates or, if it is a static member, replaces.
+    pub(super) fn rejoining(&self, id: &str, instance: &Option<String>) -> Option<&Member> {
+        self.members.get(id).or_else(|| Some(self.holder(instance)?.1))
+    }
+
+    /// Checks that the group has memory for a member with this profile, and for the partitions that no member reads yet.
+    pub(super) fn check_growth(&self, id: &str, profile: &Profile, headroom: Headroom) -> Result<(), Code> {
+        let known = self.rejoining(id, &profile.instance).map(|member| &member.profile);
+        if known == Some(profile) {
+            return Ok(());
+        }
+        let mut unread =
+            BTreeMap::from_iter(profile.topics.iter().map(|topic| (topic.id, (topic.partitions, 0))));
+        for topic in self.members.values().flat_map(|member| &member.profile.topics) {
+            unread.entry(topic.id).and_modify(|(_, read)| *read = topic.partitions.max(*read));
+        }
+        let partitions: usize =
+            unread.values().map(|(all, read)| usize::try_from(all - read).unwrap_or(0)).sum();
+        let after = profile.member_bytes() + PARTITION_BYTES * partitions;
+        if headroom.allows(Growth::between(known.map(Profile::member_bytes), after)) {
+            Ok(())
+        } else {
+            Err(Code::GroupMaxSizeReached)
         }
     }
 

@@ -10,6 +10,7 @@ use magnetar_proto::kafka::Code;
 use super::assignors::{Partitions, Subscribed};
 use super::classic::{Classic, State};
 use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member, Subscription};
+use super::headroom::{Growth, Headroom};
 use super::outbox::Outbox;
 use super::{GroupName, migration, parse_topic, records};
 
@@ -105,6 +106,14 @@ impl Group {
         &self.offsets
     }
 
+    pub(super) fn commit_growth(&self, offsets: &BTreeMap<Partition, Committed>) -> Growth {
+        let stored = |partition| Some(cost(partition, self.offsets.get(partition)?));
+        let before: usize = offsets.keys().filter_map(stored).sum();
+        let after: usize = offsets.iter().map(|(partition, committed)| cost(partition, committed)).sum();
+        let is_addition = offsets.keys().any(|partition| !self.offsets.contains_key(partition));
+        Growth { bytes: after.saturating_sub(before), is_addition }
+    }
+
     /// In memory only.
     pub(super) fn set_offset(&mut self, partition: Partition, committed: Option<Committed>) {
         self.offsets_bytes -= self.offsets.remove(&partition).map_or(0, |before| cost(&partition, &before));
@@ -131,13 +140,20 @@ impl Group {
         self.consumers.as_mut().filter(|consumers| !consumers.is_empty())
     }
 
-    pub(super) fn consumer_heartbeat(&mut self, beat: Beat, out: &mut Outbox) -> Result<BeatResponse, Code> {
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        beat: Beat,
+        mut headroom: Headroom,
+        out: &mut Outbox,
+    ) -> Result<BeatResponse, Code> {
         if self.consumers.is_none() && beat.who.generation == JOINS {
-            let mut consumers = migration::upgrade(&mut self.classic, &beat.classic_topics, out)?;
+            let before = self.classic.bytes();
+            let mut consumers = migration::upgrade(&mut self.classic, &beat.classic_topics, headroom, out)?;
+            headroom.used += consumers.bytes().saturating_sub(before);
             consumers.changed.append(&mut self.downgraded);
             self.consumers = Some(consumers);
         }
-        self.consumers.as_mut().ok_or(Code::UnknownMemberId)?.heartbeat(beat, out.now)
+        self.consumers.as_mut().ok_or(Code::UnknownMemberId)?.heartbeat(beat, headroom, out.now)
     }
 
     /// Adds the members that were read from the log, once all records have been read.

@@ -11,6 +11,7 @@ use super::assignors::Partitions;
 use super::classic::{self, Classic, State};
 use super::consumer::{Consumers, Member, PARTITIONS_MAX, Profile, ResolvedTopics, Subscription};
 use super::embedded::{self, ClassicAssignment, ClassicSubscription, PROTOCOL_TYPE};
+use super::headroom::{Growth, Headroom};
 use super::outbox::Outbox;
 
 /// Clients copy a subscription's user data into the assignments of these assignors, but do not depend on it there. Any other
@@ -34,6 +35,7 @@ pub(super) fn topic_names(classic: &Classic) -> BTreeSet<String> {
 pub(super) fn upgrade(
     classic: &mut Classic,
     topics: &ResolvedTopics,
+    headroom: Headroom,
     out: &mut Outbox,
 ) -> Result<Consumers, Code> {
     // A member has joined since the names were resolved. The client retries.
@@ -66,6 +68,11 @@ pub(super) fn upgrade(
         consumers.repair_targets();
     } else if !classic.members.is_empty() {
         consumers.assign();
+    }
+    // A partition takes more memory in a consumer group, and the member that starts the upgrade must fit too.
+    let bytes = consumers.bytes().saturating_sub(classic.bytes()) + size_of::<Member>();
+    if !headroom.allows(Growth { bytes, is_addition: true }) {
+        return Err(Code::GroupMaxSizeReached);
     }
     classic.members.values_mut().for_each(|member| member.refuse(Code::RebalanceInProgress, out));
     *classic =

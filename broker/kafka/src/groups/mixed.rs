@@ -14,6 +14,7 @@ use super::classic::{Join, Joined, METADATA_BYTES_MAX, SyncRequest, Synced, prot
 use super::consumer::{Consumers, Member, Profile, Subscription};
 use super::embedded::{self, ClassicSubscription, PROTOCOL_TYPE};
 use super::group::Who;
+use super::headroom::Headroom;
 
 impl Join {
     /// Returns the topics that a consumer subscribes to, or nothing for another kind of member.
@@ -34,7 +35,12 @@ impl Member {
 }
 
 impl Consumers {
-    pub(super) fn classic_join(&mut self, join: Join, now: Duration) -> Result<Joined, Code> {
+    pub(super) fn classic_join(
+        &mut self,
+        join: Join,
+        headroom: Headroom,
+        now: Duration,
+    ) -> Result<Joined, Code> {
         let ClassicSubscription { topics: names, owned } =
             join.subscription().ok_or(Code::InconsistentGroupProtocol)?;
         self.check_protocols(&join)?;
@@ -67,6 +73,7 @@ impl Consumers {
             protocols: join.protocols,
         };
         profile.check_size()?;
+        self.check_growth(&id, &profile, headroom)?;
         let is_new = self.admit(&id, &profile.instance)?;
         let known = self.members[&id].profile.topics.iter().chain(&profile.topics);
         let ids: HashMap<&str, u128> = known.map(|topic| (&*topic.name, topic.id)).collect();
@@ -124,11 +131,17 @@ impl Consumers {
     }
 
     /// Notes the topics that a classic member's names stand for now. There is no leader to notice new topics and partitions.
-    pub(super) fn refresh_topics(&mut self, id: &str, names: &[String], topics: Vec<Subscribed>) {
+    pub(super) fn refresh_topics(
+        &mut self,
+        id: &str,
+        names: &[String],
+        topics: Vec<Subscribed>,
+        headroom: Headroom,
+    ) {
         let Some(known) = self.members.get(id).map(|member| &member.profile) else { return };
         if known.subscription.names == names && known.topics != topics {
             let profile = Profile { topics, ..known.clone() };
-            if profile.check_size().is_ok() {
+            if profile.check_size().is_ok() && self.check_growth(id, &profile, headroom).is_ok() {
                 self.update(id, profile, false);
             }
         }

@@ -9,6 +9,7 @@ mod consumer;
 mod coordinator;
 mod embedded;
 mod group;
+mod headroom;
 mod migration;
 mod mixed;
 mod outbox;

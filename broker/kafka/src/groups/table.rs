@@ -13,14 +13,12 @@ use parking_lot::Mutex;
 use super::GroupName;
 use super::assignors::Subscribed;
 use super::classic::{Join, Joined, SyncRequest, Synced};
-use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member};
+use super::consumer::{Beat, BeatResponse, Consumers, Member};
 use super::group::{Committed, Group, Partition, Who};
+use super::headroom::Headroom;
 use super::outbox::{Outbox, Reply};
 use super::purge::{History, LastPurge, Purge};
 use super::records::{self, Stored, StoredGroup};
-
-/// Memory for the groups of one namespace at one coordinator. Beyond it none of them takes a new member or partition.
-pub(super) const NAMESPACE_BYTES_MAX: usize = 16 << 20;
 
 /// Interval between checks for expired offsets. It is short so that a coordinator that moves often still makes the check.
 pub(super) const EXPIRE_EVERY: Duration = Duration::from_secs(60);
@@ -96,8 +94,11 @@ impl Table {
         self.on_timer();
     }
 
-    fn is_full(&self, name: &GroupName) -> bool {
-        self.bytes.get(&name.namespace).is_some_and(|bytes| *bytes >= NAMESPACE_BYTES_MAX)
+    /// Counts a group that does not exist yet as an empty one.
+    fn headroom(&self, name: &GroupName) -> Headroom {
+        let new_group =
+            if self.groups.contains_key(name) { 0 } else { size_of::<Group>() + name.local.len() };
+        Headroom { used: self.bytes.get(&name.namespace).copied().unwrap_or(0) + new_group }
     }
 
     /// Works on a group that is made for it if it is not there, and is kept if anything comes of that.
@@ -118,16 +119,13 @@ impl Table {
     }
 
     pub(super) fn join(&mut self, name: &GroupName, join: Join, reply: Reply<Joined>) {
-        let is_full = self.is_full(name);
-        self.change(name, |group, out| match group.active_consumers() {
-            Some(consumers) if is_full && !consumers.members.contains_key(&join.who.member) => {
+        let headroom = self.headroom(name);
+        self.change(name, |group, out| {
+            if let Some(consumers) = group.active_consumers() {
+                out.answer(reply, consumers.classic_join(join, headroom, out.now));
+            } else if !headroom.allows(group.classic.join_growth(&join)) {
                 out.answer(reply, Err(Code::GroupMaxSizeReached));
-            }
-            Some(consumers) => out.answer(reply, consumers.classic_join(join, out.now)),
-            None if is_full && join.who.member.is_empty() => {
-                out.answer(reply, Err(Code::GroupMaxSizeReached))
-            }
-            None => {
+            } else {
                 if let Some(former) = group.consumers.take() {
                     group.classic.generation = former.epoch;
                 }
@@ -137,9 +135,10 @@ impl Table {
     }
 
     pub(super) fn sync(&mut self, name: &GroupName, sync: SyncRequest, reply: Reply<Synced>) {
+        let headroom = self.headroom(name);
         self.change(name, |group, out| match group.active_consumers() {
             Some(consumers) => out.answer(reply, consumers.classic_sync(sync, out.now)),
-            None => group.classic.sync(sync, reply, out),
+            None => group.classic.sync(sync, headroom, reply, out),
         });
     }
 
@@ -162,9 +161,10 @@ impl Table {
         names: &[String],
         topics: Vec<Subscribed>,
     ) {
+        let headroom = self.headroom(name);
         self.change(name, |group, _| {
             if let Some(consumers) = group.active_consumers() {
-                consumers.refresh_topics(id, names, topics);
+                consumers.refresh_topics(id, names, topics, headroom);
             }
         });
     }
@@ -177,10 +177,8 @@ impl Table {
     }
 
     pub(super) fn consumer_heartbeat(&mut self, name: &GroupName, beat: Beat) -> Result<BeatResponse, Code> {
-        if self.is_full(name) && beat.who.generation == JOINS {
-            return Err(Code::GroupMaxSizeReached);
-        }
-        self.change(name, |group, out| group.consumer_heartbeat(beat, out))
+        let headroom = self.headroom(name);
+        self.change(name, |group, out| group.consumer_heartbeat(beat, headroom, out))
     }
 
     pub(super) fn commit(
@@ -189,10 +187,12 @@ impl Table {
         who: &Who,
         offsets: Vec<(Partition, Committed)>,
     ) -> Result<(), Code> {
-        let is_full = self.is_full(name);
+        let headroom = self.headroom(name);
+        // If a request names a partition twice, the last offset counts.
+        let offsets = BTreeMap::from_iter(offsets);
         self.change(name, |group, out| {
             group.check_commit(who, out.now)?;
-            if is_full && offsets.iter().any(|(partition, _)| !group.offsets().contains_key(partition)) {
+            if !headroom.allows(group.commit_growth(&offsets)) {
                 return Err(Code::InvalidCommitOffsetSize);
             }
             offsets

@@ -1,5 +1,6 @@
 //! Groups on a clock that the tests move.
 
+mod memory;
 mod simulation;
 mod stored;
 
@@ -11,7 +12,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::classic::{QUIET, Synced};
 use super::group::OFFSETS_KEPT_MS;
-use super::table::{EXPIRE_EVERY, NAMESPACE_BYTES_MAX, SWEEP_EVERY, Table};
+use super::table::{EXPIRE_EVERY, SWEEP_EVERY, Table};
 use super::*;
 
 const SESSION: Duration = Duration::from_secs(10);
@@ -90,10 +91,10 @@ impl World {
     }
 
     /// Under its id if that is known; else it is the id that it gets.
-    fn join_as(&mut self, id: &str, instance: Option<&str>) -> Pending<Joined> {
+    fn join_request(&self, id: &str, instance: Option<&str>) -> Join {
         let is_known =
             self.table.groups.get(&self.name).is_some_and(|group| group.classic.members.contains_key(id));
-        let join = Join {
+        Join {
             who: Who { instance: instance.map(Into::into), ..who(if is_known { id } else { "" }, -1) },
             fresh_id: id.into(),
             takes_id_first: false,
@@ -105,7 +106,11 @@ impl World {
             protocol_type: "consumer".into(),
             protocols: vec![("range".into(), Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\0\0\0\0"))],
             topics: Some(vec![topic(2)]),
-        };
+        }
+    }
+
+    fn join_as(&mut self, id: &str, instance: Option<&str>) -> Pending<Joined> {
+        let join = self.join_request(id, instance);
         let (reply, pending) = oneshot::channel();
         self.table.join(&self.name, join, reply);
         self.store();
@@ -236,22 +241,6 @@ fn a_commits_retention_time_replaces_the_default_unless_a_member_reads_the_topic
     world.pass(Duration::from_millis(OFFSETS_KEPT_MS));
     world.fail_over();
     assert!(world.table.groups.is_empty());
-}
-
-#[test]
-fn one_namespace_cannot_take_the_memory_of_others() {
-    let mut world = World::new();
-    let many = (0..NAMESPACE_BYTES_MAX as i32 / 200).map(|number| offset(number, 1, 0)).collect();
-    world.table.commit(&world.name, &who("", -1), many).unwrap();
-    let mut commit = |group, number| {
-        world.table.commit(&GroupName::parse(group).unwrap(), &who("", -1), vec![offset(number, 2, 0)])
-    };
-    assert_eq!(
-        [commit("public/default/h", 0), commit("public/default/g", 0), commit("shop/eu/h", 0)],
-        [Err(Code::InvalidCommitOffsetSize), Ok(()), Ok(())]
-    );
-    world.table.delete(&world.name).unwrap();
-    assert_eq!(world.table.commit(&world.name, &who("", -1), vec![offset(0, 2, 0)]), Ok(()));
 }
 
 #[test]

@@ -1,0 +1,37 @@
+//! The memory that a namespace's groups may still take at one coordinator. No IO.
+//!
+//! Every request that can enlarge a group computes its growth first, and is refused unless the growth fits. A request that
+//! enlarges nothing is always accepted, even in a namespace that an older release has left above the limit.
+
+/// Maximum memory for the groups of one namespace at one coordinator.
+pub(super) const NAMESPACE_BYTES_MAX: usize = 16 << 20;
+
+/// New members and offsets are refused above this size. The rest is kept for the existing ones, whose size changes in a rebalance.
+const ADMISSION_BYTES_MAX: usize = NAMESPACE_BYTES_MAX - (1 << 20);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Headroom {
+    pub(super) used: usize,
+}
+
+/// The number of bytes by which a request enlarges a group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Growth {
+    pub(super) bytes: usize,
+    /// The request adds a member or an offset.
+    pub(super) is_addition: bool,
+}
+
+impl Growth {
+    /// `before` is `None` if the member or offset does not exist yet.
+    pub(super) fn between(before: Option<usize>, after: usize) -> Self {
+        Growth { bytes: after.saturating_sub(before.unwrap_or(0)), is_addition: before.is_none() }
+    }
+}
+
+impl Headroom {
+    pub(super) fn allows(self, growth: Growth) -> bool {
+        let max = if growth.is_addition { ADMISSION_BYTES_MAX } else { NAMESPACE_BYTES_MAX };
+        growth.bytes == 0 || self.used + growth.bytes <= max
+    }
+}
