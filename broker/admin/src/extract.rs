@@ -9,14 +9,12 @@ use axum::extract::{
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
+use magnetar_broker_topic::check_subscription_name;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part, decode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, AdminResult};
-
-/// A longer name of a subscription would not fit into a metadata key everywhere.
-const SUBSCRIPTION_BYTES_MAX: usize = 1024;
 
 /// `{tenant}` of the path.
 pub(super) struct Tenant(pub(super) String);
@@ -40,7 +38,7 @@ pub(super) struct InPath<T>(pub(super) T);
 /// The last parameter of the path.
 pub(super) struct Last<T>(pub(super) T);
 
-/// `{subscription}` of the path.
+/// `{subscription}` of the path. Any name is accepted, so that every stored subscription can be inspected and deleted.
 pub(super) struct Subscription(pub(super) String);
 
 /// The query.
@@ -161,13 +159,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Subscription {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
         let subscription = free_name(parts, "{subscription}")?;
-        if subscription.is_empty()
-            || subscription.len() > SUBSCRIPTION_BYTES_MAX
-            || subscription.contains(char::is_control)
-        {
-            return Err(AdminError::precondition(
-                "a subscription's name must have 1 to 1024 printable characters",
-            ));
+        if subscription.is_empty() {
+            return Err(AdminError::precondition("the subscription's name must not be empty"));
         }
         Ok(Self(subscription))
     }
@@ -182,6 +175,11 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
             Err(rejection) => Err(AdminError::bad_request(rejection.body_text())),
         }
     }
+}
+
+/// Returns 412 unless a new subscription may have this name.
+pub(super) fn check_new_subscription(name: &str) -> AdminResult<()> {
+    check_subscription_name(name).map_err(|error| AdminError::precondition(error.to_string()))
 }
 
 impl Params {

@@ -103,6 +103,7 @@ async fn grant_subscription(
     Subscription(subscription): Subscription,
     body: Body,
 ) -> AdminResult<NoContent> {
+    super::extract::check_new_subscription(&subscription)?;
     let roles: BTreeSet<String> = body.json()?;
     edit(&service, &name, |auth| {
         object_at(auth, OF_SUBSCRIPTIONS).insert(subscription.clone(), json!(roles));

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::response::NoContent;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::partitions;
 use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
 
 use super::error::{AdminError, AdminResult, not_part};
-use super::extract::{Body, Last, Params, Subscription, Topic};
+use super::extract::{Body, Last, Params, Subscription, Topic, check_new_subscription};
 use super::message_id::{MessageId, MessageIds, start_in_batch};
 use super::routes::Need::{Consume, ConsumeAll};
 use super::routes::{get, post, put};
@@ -77,13 +78,24 @@ async fn create(
     Subscription(name): Subscription,
     body: Body,
 ) -> AdminResult<NoContent> {
+    // A broker that adds a partition here copies the stored subscriptions to it, whatever their names are.
+    let is_copy = match check_new_subscription(&name) {
+        Ok(()) => false,
+        Err(_) if partitions::first_partition_has(&service, &topic, &name).await? => true,
+        Err(error) => return Err(error),
+    };
     let id = body.optional_json::<MessageId>()?;
     let start = id.as_ref().map_or(Ok(StartPosition::Latest), MessageId::start)?;
     let properties = id.map(MessageId::into_properties).unwrap_or_default();
     service.topics.partitions_for_use(&topic, true).await?;
     let create = move |topic: Handle, name: String| {
         let (start, properties) = (start.clone(), properties.clone());
-        async move { topic.create_subscription(&name, start, properties).await }
+        async move {
+            if is_copy {
+                return topic.copy_subscription(&name, start, properties).await;
+            }
+            topic.create_subscription(&name, start, properties).await
+        }
     };
     let topics = targets::of_topic(&service, &topic).await?;
     subscription_changes::apply(&service, topics, Which::Named(name), true, create).await?;

@@ -12,8 +12,10 @@ use super::compaction::{self, CompactionStatus};
 use super::delivery::{Backlog, Finder, History, peeked};
 use super::error::TopicError;
 use super::handle::Handle;
+use super::request::Name;
 use super::request::{Acked, ConsumerKey, LastMessageId, PeekedEntry, SeekTarget, StartPosition};
 use super::stats::{ConsumerStats, InternalStats, TopicStats};
+use super::subscription::check_subscription_name;
 use super::upkeep::{AtRest, measure};
 use super::why::Why;
 
@@ -182,6 +184,26 @@ impl Handle {
 
     /// Creates a durable subscription; `Exists` if it is there. Durable before it returns.
     pub async fn create_subscription(
+        &self,
+        name: &str,
+        start: StartPosition,
+        properties: BTreeMap<String, String>,
+    ) -> Result<(), TopicError> {
+        let name: Name = Arc::from(name);
+        self.run(move |topic| {
+            async move {
+                if !topic.subscriptions.contains(&name) {
+                    check_subscription_name(&name)?;
+                }
+                topic.subscriptions.create(&name, &start, properties, &mut topic.base).await
+            }
+            .boxed()
+        })
+        .await
+    }
+
+    /// Creates a subscription that another partition or segment of the same topic has. Its name is not checked.
+    pub async fn copy_subscription(
         &self,
         name: &str,
         start: StartPosition,

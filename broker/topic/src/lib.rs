@@ -73,7 +73,9 @@ pub use stats::{
     CompactionStats, ConsumerStats, CursorInternalStats, IndexStats, InternalStats, LedgerInternalStats,
     PublisherStats, SubscriptionStats, TopicStats,
 };
-pub use subscription::{AckWaiter, Returned, StoreElsewhere, dead_letter_notes, returned};
+pub use subscription::{
+    AckWaiter, Returned, StoreElsewhere, check_subscription_name, dead_letter_notes, returned,
+};
 pub use timeline::Timeline;
 pub use timer::Timer;
 pub use upkeep::{AtRest, READERS_BACK};

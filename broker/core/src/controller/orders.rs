@@ -186,7 +186,7 @@ async fn open(
 ) -> Result<(), TopicError> {
     for (name, properties) in subscriptions {
         let start = if start == Start::Earliest { StartPosition::Earliest } else { StartPosition::Latest };
-        match handle.create_subscription(name, start, properties.clone()).await {
+        match handle.copy_subscription(name, start, properties.clone()).await {
             Ok(()) | Err(TopicError::Exists(_)) => {}
             Err(error) => return Err(error),
         }

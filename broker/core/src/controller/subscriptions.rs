@@ -1,6 +1,6 @@
 //! A subscription is of the whole topic: a consumer that is still reading a parent must find all that its children took meanwhile.
 
-use magnetar_broker_topic::{TopicError, is_internal_cursor};
+use magnetar_broker_topic::{TopicError, check_subscription_name, is_internal_cursor};
 
 use super::control::Control;
 use super::orders::{Order, Start};
@@ -19,6 +19,7 @@ impl Control<'_> {
         if self.record.subscriptions.contains_key(&name) {
             return Ok(());
         }
+        check_subscription_name(&name)?;
         if is_internal_cursor(&name) {
             return Err(StoreError::Invalid(format!(
                 "the name '{name}' belongs to the broker; choose another one"

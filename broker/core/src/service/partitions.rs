@@ -135,6 +135,18 @@ async fn subscriptions(
     Ok(subscriptions)
 }
 
+/// Returns whether the topic is a partition, and partition 0 of the same topic has this durable subscription.
+pub async fn first_partition_has(
+    service: &BrokerService,
+    topic: &TopicName,
+    subscription: &str,
+) -> Result<bool, ChangeError> {
+    if topic.partition().is_none() {
+        return Ok(false);
+    }
+    Ok(subscriptions(service, &topic.without_partition().with_partition(0)).await?.contains_key(subscription))
+}
+
 /// Returns whether a producer or a consumer is connected to the partition.
 pub(crate) async fn has_clients(service: &BrokerService, partition: &TopicName) -> Result<bool, ChangeError> {
     if service.ownership.is_owned(partition) && service.topics.get(partition).is_none() {
@@ -195,7 +207,7 @@ async fn create_one(
     };
     for (name, subscription) in subscriptions {
         let properties = subscription.subscription_properties.clone();
-        match handle.create_subscription(name, StartPosition::Earliest, properties).await {
+        match handle.copy_subscription(name, StartPosition::Earliest, properties).await {
             Ok(()) | Err(TopicError::Exists(_)) => {}
             Err(error) => return Err(error.into()),
         }

@@ -94,6 +94,14 @@ impl Table {
         self.on_timer();
     }
 
+    /// Refuses a new group whose id has a control character, as topics refuse such subscriptions. A stored group keeps working.
+    fn check_name(&self, name: &GroupName) -> Result<(), Code> {
+        if name.local.contains(char::is_control) && !self.groups.contains_key(name) {
+            return Err(Code::InvalidGroupId);
+        }
+        Ok(())
+    }
+
     /// Counts a group that does not exist yet as an empty one.
     fn headroom(&self, name: &GroupName) -> Headroom {
         let new_group =
@@ -119,6 +127,9 @@ impl Table {
     }
 
     pub(super) fn join(&mut self, name: &GroupName, join: Join, reply: Reply<Joined>) {
+        if let Err(code) = self.check_name(name) {
+            return self.out.answer(reply, Err(code));
+        }
         let headroom = self.headroom(name);
         self.change(name, |group, out| {
             if let Some(consumers) = group.active_consumers() {
@@ -177,6 +188,7 @@ impl Table {
     }
 
     pub(super) fn consumer_heartbeat(&mut self, name: &GroupName, beat: Beat) -> Result<BeatResponse, Code> {
+        self.check_name(name)?;
         let headroom = self.headroom(name);
         self.change(name, |group, out| group.consumer_heartbeat(beat, headroom, out))
     }
@@ -187,6 +199,7 @@ impl Table {
         who: &Who,
         offsets: Vec<(Partition, Committed)>,
     ) -> Result<(), Code> {
+        self.check_name(name)?;
         let headroom = self.headroom(name);
         // If a request names a partition twice, the last offset counts.
         let offsets = BTreeMap::from_iter(offsets);

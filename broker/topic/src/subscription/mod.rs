@@ -10,6 +10,7 @@ mod durability;
 mod ending;
 mod expiry;
 mod filter;
+mod name;
 mod seek;
 mod state;
 mod stats;
@@ -29,6 +30,7 @@ pub use dead_letter::{Returned, StoreElsewhere, notes as dead_letter_notes, retu
 pub use durability::AckWaiter;
 pub(super) use durability::{Durability, Stored};
 pub(super) use filter::{filters, rejects};
+pub use name::check_subscription_name;
 use state::Subscription;
 pub(super) use stats::Begin;
 pub(super) use storing::{take_over_cursors, take_up_cursor};

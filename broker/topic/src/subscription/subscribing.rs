@@ -12,6 +12,7 @@ use super::consumer::Consumer;
 use super::dead_letter::Departing;
 use super::delayed::Delayed;
 use super::durability::Durability;
+use super::name::check_subscription_name;
 use super::state::{Counters, Subscription, dispatcher};
 use super::storing::take_up_cursor;
 use super::{Context, Subscriptions};
@@ -105,6 +106,7 @@ impl Subscriptions {
             }
             return Ok(());
         }
+        check_subscription_name(name)?;
         let initial = match request.initial_position {
             InitialPosition::Latest => StartPosition::Latest,
             InitialPosition::Earliest => StartPosition::Earliest,
@@ -132,6 +134,7 @@ impl Subscriptions {
         if self.contains(name) || !base.log.is_stored() {
             return Ok(());
         }
+        check_subscription_name(name)?;
         let mark = base.log.ledgers().earliest();
         self.create_durable(&name.into(), mark, Default::default(), SubscriptionType::Exclusive, base).await
     }

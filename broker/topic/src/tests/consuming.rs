@@ -306,3 +306,31 @@ async fn a_backlog_is_read_beside_the_topic_without_what_was_acknowledged() {
     let expected: Vec<_> = positions[100..].iter().copied().filter(|p| !acked.contains(p)).collect();
     assert_eq!(found, expected);
 }
+
+#[tokio::test]
+async fn a_bad_name_is_refused_for_a_new_subscription_and_keeps_working_for_a_stored_one() {
+    for name in ["line\nbreak".to_owned(), "n".repeat(2_000)] {
+        let world = World::start().await;
+        let topic = world.topic().await;
+        let peer = Peer::new(&topic);
+        let durable = || peer.subscribe(0, &name, SubscriptionType::Shared);
+        let producer = AddProducer { initial_subscription: Some(name.clone()), ..peer.add_producer(0) };
+        let outcomes = [
+            topic.subscribe(durable()).await,
+            topic.subscribe(Subscribe { durable: false, ..durable() }).await,
+            topic.create_subscription(&name, StartPosition::Earliest, Default::default()).await,
+            topic.add_producer(producer).await.map(drop),
+        ];
+        assert!(
+            outcomes.iter().all(|outcome| matches!(outcome, Err(TopicError::NotAllowed(_)))),
+            "{outcomes:?}"
+        );
+
+        topic.copy_subscription(&name, StartPosition::Earliest, Default::default()).await.unwrap();
+        let topic = world.reload(&topic).await;
+        let peer = Peer::new(&topic);
+        topic.subscribe(peer.subscribe(0, &name, SubscriptionType::Shared)).await.unwrap();
+        topic.delete_subscription(&name, true).await.unwrap();
+        assert_eq!(topic.subscriptions().await.unwrap(), [""; 0]);
+    }
+}

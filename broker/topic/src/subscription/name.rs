@@ -1,0 +1,16 @@
+//! The rule for the names of new subscriptions. A stored subscription keeps working whatever its name is.
+
+use crate::error::TopicError;
+
+/// A longer name would not fit into a metadata key everywhere.
+const NAME_BYTES_MAX: usize = 1024;
+
+/// Returns `NotAllowed` unless a new subscription may have this name.
+pub fn check_subscription_name(name: &str) -> Result<(), TopicError> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        return Err(TopicError::NotAllowed(format!(
+            "the name of a new subscription must have 1 to {NAME_BYTES_MAX} bytes and no control characters"
+        )));
+    }
+    Ok(())
+}
