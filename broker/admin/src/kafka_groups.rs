@@ -1,4 +1,4 @@
-//! Kafka's groups that have offsets in a topic, with their lag; and the call by which brokers purge groups and offsets.
+//! Kafka's groups that have offsets in a topic, with their lag; and the calls by which brokers purge and count groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::protocol::{Group, GroupsError, TopicGroups};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::topic_path;
-use magnetar_broker_topic::{IndexStats, Why};
+use magnetar_broker_topic::{ConsumerUsage, IndexStats, Why};
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,13 +30,29 @@ pub(super) fn routes() -> Routes {
 }
 
 pub(super) fn of_brokers() -> Routes {
-    Routes::new().route("/kafka/purge", post(Broker, purge))
+    Routes::new().route("/kafka/purge", post(Broker, purge)).route("/kafka/usage", post(Broker, usage))
+}
+
+impl From<GroupsError> for AdminError {
+    fn from(error: GroupsError) -> Self {
+        match error {
+            GroupsError::Store(error) => error.into(),
+            GroupsError::CoordinatorUnavailable(_) => {
+                AdminError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+            }
+        }
+    }
 }
 
 async fn purge(service: Service, body: Body) -> AdminResult<StatusCode> {
     let groups = service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("Kafka's protocol"))?;
     groups.serve_purge(&service, body.json::<Value>()?).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+async fn usage(service: Service, body: Body) -> AdminResult<Json<BTreeMap<String, ConsumerUsage>>> {
+    let groups = service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("Kafka's protocol"))?;
+    Ok(Json(groups.serve_usage(&service, body.json()?).await?))
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,12 +89,7 @@ async fn groups(
     let Some(stored) = service.groups_of(PROTOCOL).filter(|_| service.config.kafka.is_some()) else {
         return Ok(Vec::new());
     };
-    let found = stored.of_topic(service, topic).await.map_err(|error| match error {
-        GroupsError::Store(error) => error.into(),
-        GroupsError::CoordinatorUnavailable(_) => {
-            AdminError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-        }
-    })?;
+    let found = stored.of_topic(service, topic).await?;
     let TopicGroups { local, other_brokers, partitions } =
         found.ok_or_else(|| AdminError::not_found(format!("topic {}", topic.without_partition())))?;
     let mut groups = Vec::from_iter(local.into_iter().map(without_lag));

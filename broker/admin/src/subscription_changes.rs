@@ -21,7 +21,7 @@ pub(super) enum Which {
 
 /// Calls `change` with every topic and the name of each subscription that is meant. A topic that is already as wanted (its
 /// subscription exists, or is gone) is no failure as long as another one was not: so a call that failed half way can be repeated.
-/// `creates`: topics that first use may create are created.
+/// `creates`: the change creates a subscription, and topics that first use may create are created for it.
 pub(super) async fn apply<C, F>(
     service: &Arc<BrokerService>,
     topics: Vec<TopicName>,
@@ -38,8 +38,11 @@ where
         let (service, shared) = (Arc::clone(service), Arc::clone(&shared));
         async move {
             // Creating checks the number of partitions, which does not include one that is being added.
-            let creates = creates && !service.store.topic_exists(&topic).await?;
-            let handle = service.topics.get_or_load(&topic, creates).await?;
+            let is_missing = creates && !service.store.topic_exists(&topic).await?;
+            let handle = service.topics.get_or_load(&topic, is_missing).await?;
+            if creates {
+                service.count_outside_consumers(&topic, &handle).await;
+            }
             Ok::<_, AdminError>(change_topic(handle, &shared.0, &shared.1).await)
         }
     };

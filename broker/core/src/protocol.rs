@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
+use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
@@ -134,6 +135,20 @@ pub trait Groups: Send + Sync {
         service: &'a Arc<BrokerService>,
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>>;
+
+    /// Counts, in the whole cluster, the groups and members that count against the limits of a whole topic.
+    fn usage<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<ConsumerUsage, GroupsError>>;
+
+    /// Serves the request that [`Self::usage`] sends to the other brokers. Topics are given by their full names.
+    fn serve_usage<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topics: Vec<String>,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, ConsumerUsage>, GroupsError>>;
 
     /// Returns the groups that this broker has in memory, without those whose coordinator does not answer within `timeout`.
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>>;

@@ -20,7 +20,7 @@ use magnetar_proto::kafka::{Code, Text, text};
 use super::context::{Context, RECENT, Use};
 use super::refusal::{Refusal, TRY_AGAIN, told};
 use crate::group_requests::{non_empty, who};
-use crate::groups::{Committed, Coordinator, Partition};
+use crate::groups::{Committed, Coordinator, GroupName, Partition, Who};
 
 /// Kafka's own limit.
 const METADATA_BYTES_MAX: usize = 4_096;
@@ -84,7 +84,7 @@ impl Context {
             request.generation_id_or_member_epoch,
         );
         if let Ok((coordinator, group)) = found
-            && let Err(refused) = coordinator.commit(group, who, offsets).await
+            && let Err(refused) = self.commit(&coordinator, group, who, offsets).await
         {
             let taken = topics
                 .iter_mut()
@@ -93,6 +93,20 @@ impl Context {
             taken.for_each(|partition| partition.error_code = refused.code());
         }
         OffsetCommitResponseData { topics, ..Default::default() }
+    }
+
+    async fn commit(
+        &self,
+        coordinator: &Coordinator,
+        group: GroupName,
+        who: Who,
+        offsets: Vec<(Partition, Committed)>,
+    ) -> Result<(), Code> {
+        let Some(first) = coordinator.commit(group.clone(), who.clone(), offsets, None).await? else {
+            return Ok(());
+        };
+        let admission = self.admit_offsets(coordinator, &group, first.topics).await.map_err(code)?;
+        coordinator.commit(group, who, first.offsets, Some(admission)).await.map(drop)
     }
 
     async fn committed(

@@ -20,7 +20,8 @@ use super::context::{Context, RECENT, Use};
 use super::refusal::{Refusal, told};
 use crate::group_requests::{NAME_BYTES_MAX, client_id, distinct, millis, non_empty, who};
 use crate::groups::{
-    Assignor, Beat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics, Subscribed, Subscription,
+    Admission, Assignor, Beat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics, Subscribed,
+    Subscription,
 };
 
 /// Of a pattern, and of what it is compiled to.
@@ -103,6 +104,14 @@ impl Context {
                 .collect()
         });
         let (member_id, rebalance) = (Some(text(&who.member)), millis(request.rebalance_timeout_ms));
+        let classic_topics = self.resolve_for_upgrade(classic_topics).await?;
+        let admission = if is_update && who.generation >= 0 {
+            let matched = topics.iter().map(|topic| &topic.name);
+            let names = Vec::from_iter(subscription.names.iter().chain(matched).cloned());
+            self.admit_member(&coordinator, &group, &who, &names).await?
+        } else {
+            Admission::default()
+        };
         let beat = Beat {
             who,
             client_id: client_id(header),
@@ -112,9 +121,9 @@ impl Context {
             subscription,
             topics,
             owned,
-            classic_topics: self.resolve_for_upgrade(classic_topics).await?,
+            classic_topics,
         };
-        let answer = coordinator.consumer_heartbeat(group, beat).await.map_err(|code| match code {
+        let answer = coordinator.consumer_heartbeat(group, beat, admission).await.map_err(|code| match code {
             Code::GroupIdNotFound => Refusal::new(
                 code,
                 "the group cannot move to the consumer protocol: its classic members are not consumers, or depend on a custom assignor",

@@ -163,7 +163,8 @@ impl Context {
             let topics = self.visible_topics(&join.topic_names()).await;
             join.topics = Some(topics.map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress))?);
         }
-        Ok(coordinator.join(group, join).await?)
+        let admission = self.admit_member(&coordinator, &group, &join.who, &join.topic_names()).await?;
+        Ok(coordinator.join(group, join, admission).await?)
     }
 
     pub(super) async fn sync_group(

@@ -11,6 +11,7 @@ mod connection;
 mod consumer_groups;
 mod context;
 mod fetch;
+mod group_limits;
 mod group_requests;
 mod groups;
 mod login;

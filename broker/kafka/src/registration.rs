@@ -13,6 +13,7 @@ use magnetar_broker_core::protocol::{
     TopicGroups, Transport,
 };
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
@@ -166,6 +167,22 @@ impl Groups for KafkaProtocol {
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>> {
         groups_of_topic(self.on(service), topic).boxed()
+    }
+
+    fn usage<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<ConsumerUsage, GroupsError>> {
+        async move { Ok(self.on(service).usage(&[topic.clone()].into()).await?.remove(topic).unwrap_or_default()) }.boxed()
+    }
+
+    fn serve_usage<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topics: Vec<String>,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, ConsumerUsage>, GroupsError>> {
+        async move { self.on(service).serve_usage(topics).await }.boxed()
     }
 
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>> {

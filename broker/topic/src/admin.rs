@@ -194,6 +194,7 @@ impl Handle {
             async move {
                 if !topic.subscriptions.contains(&name) {
                     check_subscription_name(&name)?;
+                    topic.subscriptions.check_total_subscriptions(&topic.base)?;
                 }
                 topic.subscriptions.create(&name, &start, properties, &mut topic.base).await
             }

@@ -74,7 +74,7 @@ pub use stats::{
     PublisherStats, SubscriptionStats, TopicStats,
 };
 pub use subscription::{
-    AckWaiter, Returned, StoreElsewhere, check_subscription_name, dead_letter_notes, returned,
+    AckWaiter, ConsumerUsage, Returned, StoreElsewhere, check_subscription_name, dead_letter_notes, returned,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

@@ -219,6 +219,7 @@ impl Target {
             client: client.client(),
             welcome: Welcome::default(),
         };
+        service.count_outside_consumers(topic, &handle).await;
         handle.subscribe(request).await?;
         Ok(Source::Local(client, key))
     }

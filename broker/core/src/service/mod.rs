@@ -10,10 +10,12 @@ mod connections;
 mod entry_store;
 pub mod group_rates;
 pub mod idle;
+mod keyed_locks;
 mod listings;
 pub mod loader;
 mod lookups;
 mod non_persistent;
+mod outside_usage;
 pub mod partitions;
 pub mod peers;
 mod quotas;
@@ -22,6 +24,7 @@ mod searches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use keyed_locks::KeyedLocks;
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::ResourceGroups;
 use magnetar_common::Environment;
@@ -98,6 +101,7 @@ pub struct BrokerService {
     #[doc(hidden)]
     pub resource_groups: Arc<ResourceGroups>,
     publish_quotas: quotas::PublishQuotas,
+    outside_counts: outside_usage::Counts,
     pub metadata: SharedMetadata,
     pub clock: SharedClock,
     pub random: SharedRandom,
@@ -149,6 +153,7 @@ impl BrokerService {
             shares: Default::default(),
             resource_groups: Arc::default(),
             publish_quotas: Default::default(),
+            outside_counts: Default::default(),
             limited_budgets: Default::default(),
             request_memory: RequestMemory::new(Arc::clone(&environment.clock)),
             publish_budget: ByteBudget::new(config.publish_buffer_bytes),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::http::Method;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_topic::{StartPosition, TopicError, is_internal_cursor};
+use magnetar_broker_topic::{ConsumerUsage, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::{TopicName, encode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -145,6 +145,26 @@ pub async fn first_partition_has(
         return Ok(false);
     }
     Ok(subscriptions(service, &topic.without_partition().with_partition(0)).await?.contains_key(subscription))
+}
+
+/// Counts the subscriptions and consumers that a topic holds itself. Partition 0 stands for a partitioned topic, because
+/// clients subscribe to every partition.
+pub async fn consumer_usage(
+    service: &BrokerService,
+    topic: &TopicName,
+) -> Result<ConsumerUsage, ChangeError> {
+    let first = if service.store.partitions(topic).await?.is_some() {
+        topic.with_partition(0)
+    } else {
+        topic.clone()
+    };
+    if !service.store.topic_exists(&first).await? {
+        return Ok(ConsumerUsage::default());
+    }
+    let mut subscriptions = stats(service, &first).await?.subscriptions;
+    subscriptions.retain(|name, _| !is_internal_cursor(name));
+    let consumers = subscriptions.values().map(|subscription| subscription.consumers.len()).sum();
+    Ok(ConsumerUsage { subscriptions: subscriptions.len(), consumers })
 }
 
 /// Returns whether a producer or a consumer is connected to the partition.

@@ -122,7 +122,7 @@ impl Profile {
         size_of::<Member>() + texts.chain(protocols).map(|bytes| 64 + bytes).sum::<usize>()
     }
 
-    fn names(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.subscription.names.iter().chain(self.topics.iter().map(|topic| &topic.name))
     }
 }

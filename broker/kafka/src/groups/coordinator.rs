@@ -8,7 +8,9 @@ use magnetar_broker_core::coordinator::{self, Unavailable};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::PublishQuota;
 use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
+use tokio::sync::OwnedMutexGuard;
 
 use super::assignors::Subscribed;
 use super::classic::{Join, Joined, SyncRequest, Synced};
@@ -17,6 +19,7 @@ use super::group::{Committed, Description, Partition, Who};
 use super::outbox::Reply;
 use super::purge::{LastPurge, Purge};
 use super::table::Table;
+use super::usage::UsageByTopic;
 use super::{GroupName, STATE_TOPIC, migration};
 
 /// The names that must be resolved before a heartbeat of the consumer protocol is served.
@@ -28,6 +31,19 @@ pub(crate) struct HeartbeatContext {
     pub(crate) client: (String, String),
     /// The topics of the current members, if the heartbeat joins a classic group.
     pub(crate) classic_topics: BTreeSet<String>,
+}
+
+/// Proof that a request is within the limits of its topics. If groups had to be counted for it, the admission holds the lock that
+/// keeps the namespace's other requests from being counted until this one has run.
+#[derive(Default)]
+pub(crate) struct Admission {
+    pub(crate) _lock: Option<OwnedMutexGuard<()>>,
+}
+
+/// A commit that was not stored, because it is the group's first one on some topics and has no admission.
+pub(crate) struct FirstCommit {
+    pub(crate) topics: BTreeSet<TopicName>,
+    pub(crate) offsets: Vec<(Partition, Committed)>,
 }
 
 /// The coordinators that run in this broker.
@@ -111,11 +127,19 @@ impl Coordinator {
     }
 
     /// Waits for the other members.
-    pub(crate) async fn join(&self, name: GroupName, join: Join) -> Result<Joined, Code> {
+    pub(crate) async fn join(
+        &self,
+        name: GroupName,
+        join: Join,
+        admission: Admission,
+    ) -> Result<Joined, Code> {
         let seen = self.seen.count;
-        self.ask(move |table, reply| match table.purges.check(seen, &name, [].iter()) {
-            Ok(()) => table.join(&name, join, reply),
-            Err(code) => table.out.answer(reply, Err(code)),
+        self.ask(move |table, reply| {
+            match table.purges.check(seen, &name, [].iter()) {
+                Ok(()) => table.join(&name, join, reply),
+                Err(code) => table.out.answer(reply, Err(code)),
+            }
+            drop(admission);
         })
         .await
     }
@@ -186,25 +210,74 @@ impl Coordinator {
         .await
     }
 
-    pub(crate) async fn consumer_heartbeat(&self, name: GroupName, beat: Beat) -> Result<BeatResponse, Code> {
+    pub(crate) async fn consumer_heartbeat(
+        &self,
+        name: GroupName,
+        beat: Beat,
+        admission: Admission,
+    ) -> Result<BeatResponse, Code> {
         let seen = self.seen.count;
         self.call(move |table| {
+            let _admission = admission;
             table.purges.check(seen, &name, [].iter())?;
             table.consumer_heartbeat(&name, beat)
         })
         .await
     }
 
+    /// Without an admission, only topics on which the group has offsets are accepted. That spares most commits the check of limits.
     pub(crate) async fn commit(
         &self,
         name: GroupName,
         who: Who,
         offsets: Vec<(Partition, Committed)>,
-    ) -> Result<(), Code> {
+        admission: Option<Admission>,
+    ) -> Result<Option<FirstCommit>, Code> {
         let seen = self.seen.count;
         self.call(move |table| {
-            table.purges.check(seen, &name, offsets.iter().map(|((topic, _), _)| topic))?;
-            table.commit(&name, &who, offsets)
+            let topics = offsets.iter().map(|((topic, _), _)| topic);
+            table.purges.check(seen, &name, topics.clone())?;
+            if admission.is_none() {
+                let group = table.groups.get(&name);
+                let is_new = |topic: &&TopicName| !group.is_some_and(|group| group.has_offset_on(topic));
+                let topics = BTreeSet::from_iter(topics.filter(is_new).cloned());
+                if !topics.is_empty() {
+                    return Ok(Some(FirstCommit { topics, offsets }));
+                }
+            }
+            table.commit(&name, &who, offsets).map(|()| None)
+        })
+        .await
+    }
+
+    /// Returns the topics among `topics` that the member does not subscribe to yet.
+    pub(crate) async fn new_topics(
+        &self,
+        name: GroupName,
+        who: Who,
+        topics: BTreeSet<TopicName>,
+    ) -> Result<BTreeSet<TopicName>, Code> {
+        self.call(move |table| {
+            let known = table.groups.get(&name).map(|group| group.member_topics(&name, &who));
+            Ok(&topics - &known.unwrap_or_default())
+        })
+        .await
+    }
+
+    /// Counts the usage of the topics by one group, or by all groups of this coordinator.
+    pub(crate) async fn usage(
+        &self,
+        only: Option<GroupName>,
+        topics: BTreeSet<TopicName>,
+    ) -> Result<UsageByTopic, Code> {
+        self.call(move |table| {
+            let groups = match &only {
+                Some(name) => table.groups.range::<GroupName, _>(name..=name),
+                None => table.groups.range::<GroupName, _>(..),
+            };
+            let mut total = UsageByTopic::new();
+            groups.for_each(|(name, group)| group.count_usage(name, &topics, &mut total));
+            Ok(total)
         })
         .await
     }

@@ -19,6 +19,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod topic_names;
+mod usage;
 
 use std::fmt;
 
@@ -28,10 +29,11 @@ use magnetar_common::topic_name::NamespaceName;
 pub(crate) use assignors::{Assignor, Partitions, Subscribed};
 pub(crate) use classic::{Join, Joined, SyncRequest};
 pub(crate) use consumer::{Beat, ResolvedTopics, Subscription};
-pub(crate) use coordinator::{Coordinator, Coordinators, HeartbeatContext};
+pub(crate) use coordinator::{Admission, Coordinator, Coordinators, HeartbeatContext};
 pub(crate) use group::{Committed, Description, MemberDescription, Partition, Who};
 pub(crate) use purge::Purge;
 pub(crate) use topic_names::{parse_topic, spell_topic};
+pub(crate) use usage::UsageByTopic;
 
 /// The topic that stores the groups of all tenants.
 pub(crate) const STATE_TOPIC: StateTopic =

@@ -41,6 +41,7 @@ impl Context {
         if create_missing && command.durable() {
             self.subscribe_to_whole(&name, &topic, &command).await?;
         }
+        self.service.count_outside_consumers(&name, &topic).await;
         *entered = Some(topic.clone());
         let mut probed = false;
         loop {

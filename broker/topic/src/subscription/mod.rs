@@ -17,6 +17,7 @@ mod stats;
 mod storing;
 mod subscribing;
 mod table;
+mod usage;
 mod why;
 
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub use name::check_subscription_name;
 use state::Subscription;
 pub(super) use stats::Begin;
 pub(super) use storing::{take_over_cursors, take_up_cursor};
+pub use usage::ConsumerUsage;
 
 use super::base::Base;
 use super::client::{Attached, ConnectionId};
@@ -64,6 +66,8 @@ impl Context<'_> {
 pub(super) struct Subscriptions {
     by_name: table::Table,
     consumers: HashMap<ConsumerKey, (Name, ConsumerId)>,
+    /// The usage that was last reported through [`Handle::set_outside_usage`](crate::Handle::set_outside_usage).
+    outside: ConsumerUsage,
     next_consumer: u64,
     next_serial: u32,
     /// The rate at which each consumer may subscribe, by its address and name.
@@ -80,6 +84,7 @@ impl Subscriptions {
         Subscriptions {
             by_name: table::Table::default(),
             consumers: HashMap::new(),
+            outside: ConsumerUsage::default(),
             next_consumer: 0,
             next_serial: 0,
             subscribing: HashMap::new(),

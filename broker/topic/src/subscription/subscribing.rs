@@ -119,6 +119,7 @@ impl Subscriptions {
             };
             self.insert(name, cursor, None, request.properties.clone(), request.kind, base)
         } else if request.create_missing {
+            self.check_total_subscriptions(base)?;
             let mark = match request.rollback {
                 Some(back) => mark_by_age(base, back).await?,
                 None => cursor_at(base, &initial, compacted).mark_delete(),
@@ -164,11 +165,7 @@ impl Subscriptions {
         kind: SubscriptionType,
         base: &mut Base,
     ) -> Result<(), TopicError> {
-        if base.policies.subscriptions_max.is_some_and(|max| self.by_name.len() >= max as usize) {
-            let text =
-                "the topic has as many subscriptions as its policies allow; delete one, or raise the limit";
-            return Err(TopicError::NotAllowed(text.into()));
-        }
+        self.check_subscription_limit(0, base)?;
         self.has_room()?;
         let cursor = Cursor::new(mark);
         let (env, config, ml) = (&base.env.managed_ledgers, &base.env.config, base.log.stored()?.name());
@@ -180,6 +177,22 @@ impl Subscriptions {
         };
         let durability = Durability::new(store, cursor.mark_delete());
         self.insert(name, cursor, Some(durability), properties, kind, base)
+    }
+
+    /// `outside` subscriptions count in addition to the topic's own.
+    fn check_subscription_limit(&self, outside: usize, base: &Base) -> Result<(), TopicError> {
+        if base.policies.subscriptions_max.is_some_and(|max| self.by_name.len() + outside >= max as usize) {
+            let text =
+                "the topic has as many subscriptions as its policies allow; delete one, or raise the limit";
+            return Err(TopicError::NotAllowed(text.into()));
+        }
+        Ok(())
+    }
+
+    /// Checks a client's request for a new durable subscription. The broker's own requests do not refresh the outside usage, so
+    /// they ignore it.
+    pub(crate) fn check_total_subscriptions(&self, base: &Base) -> Result<(), TopicError> {
+        self.check_subscription_limit(self.outside.subscriptions, base)
     }
 
     fn has_room(&self) -> Result<(), TopicError> {
@@ -235,7 +248,8 @@ impl Subscriptions {
 
     fn join(&mut self, name: &Name, request: Subscribe, base: &Base) -> Result<(), TopicError> {
         let (now, now_ms) = (base.now(), base.now_ms());
-        if base.policies.consumers_max.is_some_and(|max| self.consumers.len() >= max as usize) {
+        let consumers = self.consumers.len() + self.outside.consumers;
+        if base.policies.consumers_max.is_some_and(|max| consumers >= max as usize) {
             return Err(busy(
                 "the topic has as many consumers as its policies allow; raise maxConsumers",
                 None,

@@ -306,3 +306,23 @@ fn a_member_that_does_not_let_go_in_time_loses_everything() {
     assert_eq!(world.beat("b", 2, &[]), Ok((3, Some(vec![0, 1]))));
     assert_eq!(world.table.commit(&world.name, &who("a", 1), Vec::new()), Err(Code::UnknownMemberId));
 }
+
+#[test]
+fn members_count_as_consumers_of_another_tenants_topic_only_after_a_commit() {
+    let topics = ["t".parse().unwrap()].into();
+    for (group, counted_before) in [("public/other/g", true), ("rival/eu/g", false)] {
+        let mut world = World::new();
+        world.name = GroupName::parse(group).unwrap();
+        let subscription = Subscription { names: vec!["public/default/t".into()], pattern: String::new() };
+        let beat = Beat { who: who("a", 0), subscription, ..Beat::default() };
+        world.table.consumer_heartbeat(&world.name, beat).unwrap();
+        let consumers = |world: &World| {
+            let mut usage = UsageByTopic::new();
+            world.table.groups[&world.name].count_usage(&world.name, &topics, &mut usage);
+            usage.values().map(|usage| usage.consumers).sum::<usize>()
+        };
+        assert_eq!(consumers(&world), usize::from(counted_before));
+        world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+        assert_eq!(consumers(&world), 1);
+    }
+}

@@ -1,0 +1,143 @@
+//! Checks joins and first commits against their topics' limits on subscriptions and consumers.
+
+use std::collections::BTreeSet;
+
+use magnetar_broker_core::service::partitions::consumer_usage;
+use magnetar_broker_topic::ConsumerUsage;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::kafka::Code;
+
+use super::NAMED_MAX;
+use super::context::{Context, Use};
+use super::refusal::Refusal;
+use crate::groups::{Admission, Coordinator, GroupName, Who};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Claim {
+    /// A member starts to subscribe to the topics.
+    Member,
+    /// The group stores its first offsets on the topics.
+    Offsets,
+}
+
+/// The limits of one topic that apply to a claim.
+#[derive(Clone, Copy)]
+struct Limits {
+    subscriptions: Option<u32>,
+    consumers: Option<u32>,
+    members: Option<u32>,
+}
+
+impl Limits {
+    fn needs_total(self) -> bool {
+        self.subscriptions.is_some() || self.consumers.is_some()
+    }
+
+    /// Returns the policy that one more subscription or consumer would exceed, and its value.
+    fn exceeded(self, group: ConsumerUsage, total: ConsumerUsage) -> Option<(&'static str, u32)> {
+        let reached =
+            |policy, max: Option<u32>, count| Some((policy, max.filter(|max| count >= *max as usize)?));
+        reached("maxConsumersPerSubscription", self.members, group.consumers)
+            .or(reached("maxConsumersPerTopic", self.consumers, total.consumers))
+            .or(reached("maxSubscriptionsPerTopic", self.subscriptions, total.subscriptions))
+    }
+}
+
+/// A limit that cannot be checked makes the client retry.
+fn retry(reason: impl ToString) -> Refusal {
+    Refusal::new(Code::CoordinatorLoadInProgress, reason)
+}
+
+impl Context {
+    /// Admits a member to the topics with these names. Only those that it does not subscribe to yet are checked.
+    pub(super) async fn admit_member(
+        &self,
+        coordinator: &Coordinator,
+        group: &GroupName,
+        who: &Who,
+        names: &[String],
+    ) -> Result<Admission, Refusal> {
+        let topics = BTreeSet::from_iter(names.iter().filter_map(|name| self.topic(name).ok()));
+        if topics.len() > NAMED_MAX {
+            return Err(Code::GroupMaxSizeReached.into());
+        }
+        let topics = coordinator.new_topics(group.clone(), who.clone(), topics).await?;
+        self.admit_claim(coordinator, group, topics, Claim::Member).await
+    }
+
+    pub(super) async fn admit_offsets(
+        &self,
+        coordinator: &Coordinator,
+        group: &GroupName,
+        topics: BTreeSet<TopicName>,
+    ) -> Result<Admission, Refusal> {
+        self.admit_claim(coordinator, group, topics, Claim::Offsets).await
+    }
+
+    async fn admit_claim(
+        &self,
+        coordinator: &Coordinator,
+        group: &GroupName,
+        topics: BTreeSet<TopicName>,
+        claim: Claim,
+    ) -> Result<Admission, Refusal> {
+        let mut limited = self.limited_topics(topics, claim).await?;
+        if limited.is_empty() {
+            return Ok(Admission::default());
+        }
+        let lock = self.front.kafka.state.admissions.lock(&self.namespace).await;
+        let topics = limited.iter().map(|(topic, _)| topic.clone()).collect();
+        let own = coordinator.usage(Some(group.clone()), topics).await?;
+        for (topic, limits) in &mut limited {
+            if own.contains_key(topic) {
+                // The group is a subscription of this topic already.
+                limits.subscriptions = None;
+            }
+        }
+        let counted = limited.iter().filter(|(_, limits)| limits.needs_total());
+        let counted = BTreeSet::from_iter(counted.map(|(topic, _)| topic.clone()));
+        let of_groups = self.front.kafka.usage(&counted).await.map_err(retry)?;
+        for (topic, limits) in limited {
+            let mut total = of_groups.get(&topic).copied().unwrap_or_default();
+            if limits.needs_total() {
+                total += consumer_usage(&self.service, &topic).await.map_err(retry)?;
+            }
+            if let Some((policy, max)) = limits.exceeded(own.get(&topic).copied().unwrap_or_default(), total)
+            {
+                let reason = format!("topic {topic} has reached its limit {policy} of {max}");
+                // The responses to JoinGroup and OffsetCommit have no field for the reason.
+                tracing::info!(group = group.to_string(), reason, "refused a request of a Kafka group");
+                let code =
+                    if claim == Claim::Member { Code::GroupMaxSizeReached } else { Code::PolicyViolation };
+                return Err(Refusal::new(code, reason));
+            }
+        }
+        Ok(Admission { _lock: Some(lock) })
+    }
+
+    /// Leaves out the topics that the caller may not read: it must not learn their limits.
+    async fn limited_topics(
+        &self,
+        topics: BTreeSet<TopicName>,
+        claim: Claim,
+    ) -> Result<Vec<(TopicName, Limits)>, Refusal> {
+        let mut limited = Vec::new();
+        for topic in topics {
+            match self.check_topic(&topic, Use::Consume).await {
+                Ok(()) => {}
+                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => continue,
+                Err(refusal) => return Err(retry(refusal.message)),
+            }
+            let policies = self.service.policies.of(&topic).await.map_err(retry)?;
+            let limits = Limits {
+                subscriptions: policies.subscriptions_max,
+                consumers: policies.consumers_max.filter(|_| claim == Claim::Member),
+                members: policies.consumers_per_subscription_max.filter(|_| claim == Claim::Member),
+            };
+            if limits.needs_total() || limits.members.is_some() {
+                limited.push((topic, limits));
+            }
+        }
+        Ok(limited)
+    }
+}

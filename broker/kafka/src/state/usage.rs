@@ -1,0 +1,81 @@
+//! Counts the groups and members that read some topics, at every coordinator of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::http::Method;
+use futures::future::try_join_all;
+use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::protocol::GroupsError;
+use magnetar_broker_topic::ConsumerUsage;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::kafka::Code;
+
+use super::Kafka;
+use super::coordination::groups_topic;
+use crate::groups::{Coordinator, UsageByTopic};
+
+/// The request is a JSON array of topic names. The response maps those names to the usage at the broker's own coordinators.
+const PATH: &str = "/admin/v2/kafka/usage";
+
+impl Kafka {
+    pub(crate) async fn usage(&self, topics: &BTreeSet<TopicName>) -> Result<UsageByTopic, GroupsError> {
+        if topics.is_empty() || self.service.store.partitions(&groups_topic()).await?.is_none() {
+            return Ok(UsageByTopic::new());
+        }
+        let (coordinators, brokers) = self.all_coordinators().await.map_err(unavailable)?;
+        let here = usage_at(&coordinators, topics).await?;
+        let elsewhere =
+            try_join_all(brokers.iter().map(|broker| self.usage_at_broker(broker, topics))).await?;
+        Ok(sum(elsewhere.into_iter().chain([here])))
+    }
+
+    /// Serves another broker's request.
+    pub(crate) async fn serve_usage(
+        &self,
+        names: Vec<String>,
+    ) -> Result<BTreeMap<String, ConsumerUsage>, GroupsError> {
+        let topics: Result<BTreeSet<TopicName>, _> = names.iter().map(|name| name.parse()).collect();
+        let topics = topics.map_err(|error| StoreError::Invalid(error.to_string()))?;
+        let (coordinators, _) = self.all_coordinators().await.map_err(unavailable)?;
+        let usage = usage_at(&coordinators, &topics).await?;
+        Ok(usage.into_iter().map(|(topic, usage)| (topic.to_string(), usage)).collect())
+    }
+
+    async fn usage_at_broker(
+        &self,
+        broker: &Owner,
+        topics: &BTreeSet<TopicName>,
+    ) -> Result<UsageByTopic, GroupsError> {
+        let body = serde_json::to_vec(&Vec::from_iter(topics.iter().map(TopicName::as_str)))
+            .expect("a list of texts");
+        let answer = self.service.call_broker(broker, Method::POST, PATH, body).await;
+        let answer = answer.map_err(|error| GroupsError::CoordinatorUnavailable(error.to_string()))?;
+        // During a rolling upgrade, the groups at an older broker do not count.
+        if matches!(answer.status, 404 | 405) {
+            return Ok(UsageByTopic::new());
+        }
+        let by_name: BTreeMap<String, ConsumerUsage> =
+            answer.json().map_err(GroupsError::CoordinatorUnavailable)?;
+        Ok(topics.iter().filter_map(|topic| Some((topic.clone(), *by_name.get(topic.as_str())?))).collect())
+    }
+}
+
+async fn usage_at(
+    coordinators: &[Coordinator],
+    topics: &BTreeSet<TopicName>,
+) -> Result<UsageByTopic, GroupsError> {
+    let counts = try_join_all(coordinators.iter().map(|coordinator| coordinator.usage(None, topics.clone())));
+    Ok(sum(counts.await.map_err(unavailable)?))
+}
+
+fn sum(parts: impl IntoIterator<Item = UsageByTopic>) -> UsageByTopic {
+    let mut total = UsageByTopic::new();
+    for (topic, usage) in parts.into_iter().flatten() {
+        *total.entry(topic).or_default() += usage;
+    }
+    total
+}
+
+fn unavailable(code: Code) -> GroupsError {
+    GroupsError::CoordinatorUnavailable(format!("{code:?}"))
+}
