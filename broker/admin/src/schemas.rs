@@ -187,8 +187,16 @@ async fn add(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<J
 /// Answers the version that the deletion took. `force` deletes those before it too, and what was stored with them cannot be
 /// read by its schema any more.
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
-    service.schemas.latest(&topic).await?.ok_or_else(|| no_schema(&topic))?;
-    let version = service.schemas.delete(&topic, params.flag("force")).await?;
+    let force = params.flag("force");
+    let exists = if force {
+        service.schemas.has_records(&topic).await?
+    } else {
+        service.schemas.latest(&topic).await?.is_some()
+    };
+    if !exists {
+        return Err(no_schema(&topic));
+    }
+    let version = service.schemas.delete(&topic, force).await?;
     Ok(Json(json!({ "version": version })))
 }
 

@@ -49,6 +49,6 @@ pub async fn create(
 ) -> Result<(), LoadError> {
     let now_ms = service.clock.unix_ms();
     let layout = Layout::new(segments, now_ms).map_err(StoreError::Invalid)?;
-    service.store.check_room(topic.namespace(), segments).await?;
+    service.store.check_room_for(topic, segments).await?;
     Ok(service.store.create_scalable(topic, &Record::new(layout, properties, now_ms)).await?)
 }

@@ -31,6 +31,7 @@ mod settings;
 mod store;
 #[cfg(test)]
 mod tests;
+mod topic_count;
 mod topic_feed;
 pub mod topic_list;
 mod topic_policies;

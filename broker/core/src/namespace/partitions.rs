@@ -137,7 +137,7 @@ impl NamespaceStore {
         }
         self.check_regular(topic).await?;
         self.check_no_surplus_partition(topic, metadata.partitions).await?;
-        self.check_room(topic.namespace(), metadata.partitions).await?;
+        self.check_room_for(topic, metadata.partitions).await?;
         let mut record = metadata.clone();
         let incarnation = self.records.metadata.next_sequence(INCARNATIONS).await? + 1;
         record.others.insert(INCARNATION.into(), incarnation.into());

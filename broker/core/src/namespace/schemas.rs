@@ -8,12 +8,14 @@ use bytes::Bytes;
 use magnetar_broker_message::schemas;
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::SharedClock;
-use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
+use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto::pulsar::api;
 use prost::Message;
 
 use super::error::StoreError;
+use super::store::NamespaceStore;
+use super::topic_count::{is_missing, persistent_name};
 
 /// Not below `/schemas`: Pulsar keeps references to ledgers there, and would misread these records.
 pub(crate) const SCHEMAS: &str = "/magnetar/schemas";
@@ -49,11 +51,18 @@ pub fn version_bytes(version: u64) -> Bytes {
 pub struct SchemaRegistry {
     metadata: SharedMetadata,
     clock: SharedClock,
+    /// The store whose topic limits apply to schemas that have no topic.
+    limits: Option<NamespaceStore>,
 }
 
 impl SchemaRegistry {
     pub fn new(metadata: SharedMetadata, clock: SharedClock) -> Self {
-        SchemaRegistry { metadata, clock }
+        SchemaRegistry { metadata, clock, limits: None }
+    }
+
+    /// Counts the schemas of a name that has no persistent topic as one topic of their namespace.
+    pub(crate) fn with_limits(self, store: NamespaceStore) -> Self {
+        SchemaRegistry { limits: Some(store), ..self }
     }
 
     /// Every version since the last deletion, oldest first.
@@ -103,6 +112,9 @@ impl SchemaRegistry {
                 return Ok(version);
             }
             check_new(strategy, &known, schema)?;
+            if let Some(store) = self.limits.as_ref().filter(|_| next == 0) {
+                store.check_room_for_schema(topic).await?;
+            }
             let record =
                 SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };
             if self.append(topic, next, record).await? {
@@ -169,11 +181,32 @@ impl SchemaRegistry {
             if self.append(topic, next, record).await? {
                 if with_versions {
                     self.remove(topic, next).await?;
+                    self.release_name(topic, next).await?;
                 }
                 return Ok(next);
             }
         }
         Err(StoreError::Contended(format!("the schema of topic {topic}")))
+    }
+
+    /// Returns whether any version is stored, even one that has been deleted.
+    pub async fn has_records(&self, topic: &TopicName) -> Result<bool, StoreError> {
+        Ok(!self.metadata.scan(&format!("{}/", parent(topic)), None, 1).await?.is_empty())
+    }
+
+    /// Removes the record of a deletion unless a persistent topic has this name, so that the name stops counting as a topic.
+    async fn release_name(&self, topic: &TopicName, deletion: u64) -> Result<(), StoreError> {
+        let Some(store) = &self.limits else { return Ok(()) };
+        if store.has_persistent_topic(topic).await? {
+            return Ok(());
+        }
+        // Stored messages name their versions, so a topic that is created meanwhile must keep the numbering.
+        let mut ops = Vec::from(is_missing(&persistent_name(topic)));
+        ops.push(Op::Delete { key: key(topic, deletion), expect: Expect::Any });
+        match self.metadata.transact(ops).await {
+            Ok(_) | Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => Ok(()),
+            Err(other) => Err(other.into()),
+        }
     }
 
     /// For a deleted topic: no stored message names a version any more.

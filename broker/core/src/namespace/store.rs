@@ -3,20 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part, decode};
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::broker_settings::BrokerSettings;
 use super::error::StoreError;
 use super::marks::Target;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
-use super::topic_list;
-use crate::scalable::Record;
 
 /// What was read after so many changes.
 type Remembered<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
@@ -258,32 +254,6 @@ impl NamespaceStore {
         topics.sort();
         topics.dedup();
         Ok(topics)
-    }
-
-    /// `Invalid` if the namespace's policies do not let it have so many topics more. Each partition or segment counts as one, system topics
-    /// count only under a ceiling: any client can use their names.
-    pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
-        let policies = self.policies_in_force(namespace).await?.unwrap_or_default();
-        let own =
-            policies.others.get("max_topics_per_namespace").and_then(Value::as_u64).filter(|max| *max > 0);
-        let ceiling = self
-            .ceilings(namespace.tenant(), policies.others.get(RESOURCE_GROUP))
-            .await?
-            .topics_per_namespace;
-        let Some(max) = own.into_iter().chain(ceiling.map(u64::from)).min() else { return Ok(()) };
-        let topics = self.topics(namespace).await?;
-        let count =
-            topics.iter().filter(|topic| ceiling.is_some() || !topic_list::is_system(topic)).count() as u64;
-        let of_record = |Record { layout, .. }: &Record| {
-            Some(layout.segments.iter().filter(|segment| !layout.is_legacy(segment)).count() as u64)
-        };
-        let count = count + self.scan_scalable(Some(namespace), of_record).await?.values().sum::<u64>();
-        if count + u64::from(more) <= max {
-            return Ok(());
-        }
-        Err(StoreError::Invalid(format!(
-            "namespace {namespace} has {count} topics and may have {max}; delete some, or raise maxTopicsPerNamespace"
-        )))
     }
 
     /// Returns everything in the namespace that has a managed ledger: plain topics, partitions and segments.

@@ -138,7 +138,8 @@ impl BrokerService {
             protocols: Vec::new(),
             scalable: Default::default(),
             ledgers: None,
-            schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock)),
+            schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
+                .with_limits(store.clone()),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),
             unloaded: Arc::default(),
             feeds: TopicFeeds::new(store.clone(), Arc::clone(&environment.clock)),

@@ -138,7 +138,7 @@ impl TopicRegistry {
         if topic.domain() == Domain::Persistent {
             checks.push(Op::Check { key: layout::scalable_topic(topic), expect: Expect::Missing });
             if !is_counted {
-                self.store.check_room(topic.namespace(), 1).await?;
+                self.store.check_room_for(topic, 1).await?;
             }
         }
         Ok(Some(checks))

@@ -1,0 +1,113 @@
+//! The limit on the number of topics in a namespace.
+//!
+//! Each partition and each segment counts as one topic. The namespace's own policy counts as Pulsar does. The limit of a cluster, a
+//! tenant or a resource group also counts what a client could otherwise create without end: topics with the name of a system topic,
+//! and schemas that have no persistent topic.
+
+use std::collections::HashSet;
+
+use magnetar_broker_topic::policies::RESOURCE_GROUP;
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, Op};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
+use serde_json::Value;
+
+use super::error::StoreError;
+use super::schemas::SCHEMAS;
+use super::store::NamespaceStore;
+use super::topic_list;
+use crate::scalable::Record;
+
+impl NamespaceStore {
+    /// Returns `Invalid` if the namespace may not have `more` further topics.
+    pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
+        self.check_topic_count(namespace, None, more).await
+    }
+
+    /// Does the same for the creation of `topic`, which takes the place of a schema that was uploaded for it.
+    pub(crate) async fn check_room_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
+        self.check_topic_count(topic.namespace(), Some(topic), more).await
+    }
+
+    /// Checks that the namespace has room for the first schema of a name that has no persistent topic.
+    pub(super) async fn check_room_for_schema(&self, topic: &TopicName) -> Result<(), StoreError> {
+        let (_, ceiling) = self.topic_limits(topic.namespace()).await?;
+        if ceiling.is_none() || self.has_persistent_topic(topic).await? {
+            return Ok(());
+        }
+        self.check_room_for(topic, 1).await
+    }
+
+    /// Returns whether a plain, partitioned or scalable topic uses the schemas of this name.
+    pub(super) async fn has_persistent_topic(&self, topic: &TopicName) -> Result<bool, StoreError> {
+        let whole = persistent_name(topic);
+        for check in is_missing(&whole) {
+            if self.records.exists(check.key()).await? {
+                return Ok(true);
+            }
+        }
+        // An administrator can create a partition without its partitioned topic.
+        Ok(!self.stored_partitions(&whole).await?.is_empty())
+    }
+
+    /// Returns the namespace's own limit, and the lowest one of its resource groups.
+    async fn topic_limits(
+        &self,
+        namespace: &NamespaceName,
+    ) -> Result<(Option<u64>, Option<u64>), StoreError> {
+        let policies = self.policies_in_force(namespace).await?.unwrap_or_default();
+        let own =
+            policies.others.get("max_topics_per_namespace").and_then(Value::as_u64).filter(|max| *max > 0);
+        let ceilings = self.ceilings(namespace.tenant(), policies.others.get(RESOURCE_GROUP)).await?;
+        Ok((own, ceilings.topics_per_namespace.map(u64::from)))
+    }
+
+    async fn check_topic_count(
+        &self,
+        namespace: &NamespaceName,
+        created: Option<&TopicName>,
+        more: u32,
+    ) -> Result<(), StoreError> {
+        let (own, ceiling) = self.topic_limits(namespace).await?;
+        let Some(max) = own.into_iter().chain(ceiling).min() else { return Ok(()) };
+        let topics = self.topics(namespace).await?;
+        let segments = |Record { layout, .. }: &Record| {
+            Some(layout.segments.iter().filter(|segment| !layout.is_legacy(segment)).count() as u64)
+        };
+        let scalable = self.scan_scalable(Some(namespace), segments).await?;
+        let regular =
+            topics.iter().filter(|topic| ceiling.is_some() || !topic_list::is_system(topic)).count();
+        let count = regular as u64 + scalable.values().sum::<u64>();
+        let mut schemas = HashSet::new();
+        if ceiling.is_some() {
+            schemas.extend(self.records.names(&format!("{SCHEMAS}/{namespace}")).await?);
+            for topic in topics.iter().chain(scalable.keys()).chain(created) {
+                schemas.remove(&encode(topic.whole().local()));
+            }
+        }
+        if count + schemas.len() as u64 + u64::from(more) <= max {
+            return Ok(());
+        }
+        let schemas = match schemas.len() {
+            0 => String::new(),
+            count => format!(" and {count} schemas without a topic,"),
+        };
+        Err(StoreError::Invalid(format!(
+            "namespace {namespace} has {count} topics{schemas} and may have {max}; delete some, or raise maxTopicsPerNamespace"
+        )))
+    }
+}
+
+/// Returns the name of the persistent topic that shares its schemas with this one.
+pub(super) fn persistent_name(topic: &TopicName) -> TopicName {
+    let whole = topic.whole();
+    TopicName::new(Domain::Persistent, whole.namespace().clone(), whole.local())
+        .expect("the name is valid in any domain")
+}
+
+/// Returns the checks that no plain, partitioned or scalable topic has this name.
+pub(super) fn is_missing(topic: &TopicName) -> [Op; 3] {
+    let plain = layout::managed_ledger(&topic.managed_ledger_name());
+    [plain, layout::partitioned_topic(topic), layout::scalable_topic(topic)]
+        .map(|key| Op::Check { key, expect: Expect::Missing })
+}
