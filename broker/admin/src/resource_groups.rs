@@ -7,6 +7,7 @@ use axum::response::{NoContent, Response};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
+use magnetar_common::text::did_you_mean;
 use magnetar_common::topic_name::check_part;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -61,9 +62,25 @@ async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Jso
     Ok(Json(find(&service, &name).await?))
 }
 
+/// Refuses the limits of a tenant or a cluster that does not exist: they would look set, and limit nothing.
+async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
+    let (kind, name, known) = match group.split_once(':') {
+        Some((kind @ "tenant", name)) => (kind, name, service.store.tenants().await?),
+        Some((kind @ "cluster", name)) => (kind, name, service.store.clusters().await?),
+        _ => return Ok(()),
+    };
+    if known.iter().any(|known| known == name) {
+        return Ok(());
+    }
+    let hint = did_you_mean(name, known.iter().map(String::as_str))
+        .unwrap_or_else(|| format!("create the {kind} before you set its limits"));
+    Err(AdminError::not_found(format!("{kind} {name}")).with_hint(hint))
+}
+
 /// What the body does not name stays as it is, or is no limit.
 async fn write(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
     check_part(&name, "resource group")?;
+    check_owner(&service, &name).await?;
     let wanted: ResourceGroup = body.json()?;
     let change = |group: &mut ResourceGroup| {
         let rate = |wanted: Option<i64>, known: Option<i64>| wanted.or(known).or(Some(-1));
