@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use bytes::Bytes;
-use magnetar_broker_core::namespace;
+
 use magnetar_broker_core::namespace::{PolicyCache, SchemaRecord};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Rule;
@@ -202,7 +202,7 @@ async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminR
 
 async fn version_of(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
     let wanted = body.json::<Posted>()?.into_schema(&topic)?;
-    let found = namespace::version_of(&service.schemas.all(&topic).await?, &wanted);
+    let found = service.schemas.find(&topic, &wanted).await?;
     let version = found.ok_or_else(|| no_schema(&topic))?;
     Ok(Json(json!({ "version": version })))
 }

@@ -8,7 +8,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api;
 
 use super::ClientError;
-use crate::namespace::{Purpose, version_of};
+use crate::namespace::Purpose;
 use crate::service::BrokerService;
 
 /// A loaded topic that a producer may join.
@@ -71,7 +71,7 @@ impl BrokerService {
         if rule.auto_update {
             return Ok(self.schemas.add(topic, schema, rule.strategy).await?);
         }
-        version_of(&self.schemas.all(topic).await?, schema).ok_or(ClientError::UnknownSchema)
+        self.schemas.find(topic, schema).await?.ok_or(ClientError::UnknownSchema)
     }
 
     /// Fails if the topic requires encryption. A request that cannot encrypt calls this before it changes anything.

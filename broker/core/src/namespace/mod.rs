@@ -26,6 +26,7 @@ mod records;
 mod registry;
 mod removal;
 mod scalable_topics;
+mod schema_index;
 mod schemas;
 mod settings;
 mod store;

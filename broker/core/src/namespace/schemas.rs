@@ -4,6 +4,9 @@
 //! topic share them. Versions start at 0 and have no gaps. A deletion takes a version too: stored messages name the
 //! versions before it, which must never be another schema's.
 
+use std::hash::RandomState;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use magnetar_broker_message::schemas;
 use magnetar_broker_message::schemas::Strategy;
@@ -11,9 +14,11 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto::pulsar::api;
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::error::StoreError;
+use super::schema_index::{Anchor, Indexes, Summary, Versions};
 use super::store::NamespaceStore;
 use super::topic_count::{is_missing, persistent_name};
 
@@ -25,6 +30,12 @@ const VERSIONS_MAX: usize = 10_000;
 
 /// Lost races in a row before giving up.
 const ADD_ATTEMPTS: usize = 16;
+
+/// Records that are read at a time for an index.
+const PAGE: usize = 64;
+
+/// Maximum number of reads to bring an index up to date: enough to build the largest one twice.
+const READS_MAX: usize = 2 * VERSIONS_MAX.div_ceil(PAGE - 1);
 
 /// A stored version.
 #[derive(Clone, PartialEq, Message)]
@@ -51,13 +62,16 @@ pub fn version_bytes(version: u64) -> Bytes {
 pub struct SchemaRegistry {
     metadata: SharedMetadata,
     clock: SharedClock,
+    indexes: Arc<Mutex<Indexes>>,
+    /// The random key keeps clients from constructing schemas whose fingerprints collide.
+    hasher: RandomState,
     /// The store whose topic limits apply to schemas that have no topic.
     limits: Option<NamespaceStore>,
 }
 
 impl SchemaRegistry {
     pub fn new(metadata: SharedMetadata, clock: SharedClock) -> Self {
-        SchemaRegistry { metadata, clock, limits: None }
+        SchemaRegistry { metadata, clock, indexes: Arc::default(), hasher: RandomState::new(), limits: None }
     }
 
     /// Counts the schemas of a name that has no persistent topic as one topic of their namespace.
@@ -67,27 +81,27 @@ impl SchemaRegistry {
 
     /// Every version since the last deletion, oldest first.
     pub async fn all(&self, topic: &TopicName) -> Result<Vec<Numbered>, StoreError> {
-        Ok(self.all_and_next(topic).await?.0)
-    }
-
-    /// With the number of the next version.
-    async fn all_and_next(&self, topic: &TopicName) -> Result<(Vec<Numbered>, u64), StoreError> {
         let prefix = format!("{}/", parent(topic));
         let records = self.metadata.scan(&prefix, None, VERSIONS_MAX).await?.into_iter();
         let mut all: Vec<_> =
             records.map(|(key, value)| decode(key, value.bytes)).collect::<Result<_, StoreError>>()?;
-        let next = all.last().map_or(0, |(version, _)| version + 1);
+
         if let Some(deleted) = all.iter().rposition(|(_, record)| record.deleted) {
             all.drain(..=deleted);
         }
-        Ok((all, next))
+        Ok(all)
     }
 
     /// The newest schema; one of plain bytes only if there is no other.
     pub async fn latest(&self, topic: &TopicName) -> Result<Option<Numbered>, StoreError> {
-        let mut all = self.all(topic).await?;
-        let newest = all.iter().rposition(tells_the_data).or(all.len().checked_sub(1));
-        Ok(newest.map(|at| all.swap_remove(at)))
+        let view = self.view(topic, None).await?;
+        self.record(topic, &view, view.versions.latest_typed.or(view.versions.latest)).await
+    }
+
+    /// Returns the version that means the same as this schema, among those since the last deletion.
+    pub async fn find(&self, topic: &TopicName, schema: &api::Schema) -> Result<Option<u64>, StoreError> {
+        let view = self.view(topic, Some(schema)).await?;
+        self.confirm(topic, &view, schema).await
     }
 
     pub async fn version(&self, topic: &TopicName, version: u64) -> Result<Option<SchemaRecord>, StoreError> {
@@ -107,11 +121,12 @@ impl SchemaRegistry {
         strategy: Strategy,
     ) -> Result<u64, StoreError> {
         for _ in 0..ADD_ATTEMPTS {
-            let (known, next) = self.all_and_next(topic).await?;
-            if let Some(version) = version_of(&known, schema) {
+            let view = self.view(topic, Some(schema)).await?;
+            if let Some(version) = self.confirm(topic, &view, schema).await? {
                 return Ok(version);
             }
-            check_new(strategy, &known, schema)?;
+            check_new(strategy, &self.compared(topic, &view, strategy).await?, schema)?;
+            let next = view.versions.next;
             if let Some(store) = self.limits.as_ref().filter(|_| next == 0) {
                 store.check_room_for_schema(topic).await?;
             }
@@ -121,7 +136,7 @@ impl SchemaRegistry {
                 return Ok(next);
             }
         }
-        Err(StoreError::Contended(format!("the schema of topic {topic}")))
+        Err(contended(topic))
     }
 
     /// `false` if this version was taken meanwhile.
@@ -146,10 +161,10 @@ impl SchemaRegistry {
         schema: &api::Schema,
         strategy: Strategy,
     ) -> Result<(), StoreError> {
-        let known = self.all(topic).await?;
-        match version_of(&known, schema) {
+        let view = self.view(topic, Some(schema)).await?;
+        match self.confirm(topic, &view, schema).await? {
             Some(_) => Ok(()),
-            None => check_new(strategy, &known, schema),
+            None => check_new(strategy, &self.compared(topic, &view, strategy).await?, schema),
         }
     }
 
@@ -161,21 +176,22 @@ impl SchemaRegistry {
         strategy: Strategy,
         add: bool,
     ) -> Result<(), StoreError> {
-        let known = self.all(topic).await?;
-        if add && !known.iter().any(tells_the_data) {
+        let view = self.view(topic, Some(schema)).await?;
+        if add && view.versions.latest_typed.is_none() {
             return self.add(topic, schema, strategy).await.map(drop);
         }
-        match version_of(&known, schema) {
-            Some(_) => Ok(()),
-            None => Ok(schemas::check_consumer(strategy, &numbered(&known), schema)?),
+        if self.confirm(topic, &view, schema).await?.is_some() {
+            return Ok(());
         }
+        let known = self.compared(topic, &view, strategy).await?;
+        Ok(schemas::check_consumer(strategy, &numbered(&known), schema)?)
     }
 
     /// Leaves the topic without a schema, and answers the version that says so. What is stored can still be read by the
     /// versions before it, unless they are wanted gone.
     pub async fn delete(&self, topic: &TopicName, with_versions: bool) -> Result<u64, StoreError> {
         for _ in 0..ADD_ATTEMPTS {
-            let (_, next) = self.all_and_next(topic).await?;
+            let next = self.view(topic, None).await?.versions.next;
             let record =
                 SchemaRecord { timestamp_ms: self.clock.unix_ms(), deleted: true, ..Default::default() };
             if self.append(topic, next, record).await? {
@@ -186,7 +202,7 @@ impl SchemaRegistry {
                 return Ok(next);
             }
         }
-        Err(StoreError::Contended(format!("the schema of topic {topic}")))
+        Err(contended(topic))
     }
 
     /// Returns whether any version is stored, even one that has been deleted.
@@ -228,6 +244,110 @@ impl SchemaRegistry {
     }
 }
 
+/// A topic's versions at one moment during a request.
+struct View {
+    versions: Versions,
+    /// The last record, which every request reads.
+    last: Option<Numbered>,
+}
+
+impl SchemaRegistry {
+    /// Brings the topic's index up to date, and looks the schema up in it.
+    async fn view(&self, topic: &TopicName, wanted: Option<&api::Schema>) -> Result<View, StoreError> {
+        let fingerprints =
+            wanted.map(|schema| schemas::fingerprints(&self.hasher, schema)).unwrap_or_default();
+        let prefix = format!("{}/", parent(topic));
+        for _ in 0..READS_MAX {
+            let anchor = self.indexes.lock().anchor(&prefix);
+            let after =
+                anchor.and_then(|anchor| anchor.version.checked_sub(1)).map(|version| key(topic, version));
+            let page = self.metadata.scan(&prefix, after.as_deref(), PAGE).await?;
+            let is_last_page = page.len() < PAGE;
+            let mut is_anchor_intact = anchor.is_none();
+            let mut added = Vec::new();
+            let mut last = None;
+            for (key, value) in page {
+                let (version, record) = decode(key, value.bytes)?;
+                let read = Anchor { version, revision: value.version };
+                if anchor == Some(read) {
+                    is_anchor_intact = true;
+                } else if is_anchor_intact {
+                    added.push(self.summary(read, &record));
+                }
+                last = Some((version, record));
+            }
+            let mut indexes = self.indexes.lock();
+            if indexes.anchor(&prefix) != anchor {
+                // Another request has changed the index meanwhile.
+                continue;
+            }
+            if !is_anchor_intact {
+                indexes.remove(&prefix);
+                continue;
+            }
+            added.iter().for_each(|record| indexes.push(&prefix, record));
+            if is_last_page {
+                return Ok(View { versions: indexes.look_up(&prefix, fingerprints), last });
+            }
+        }
+        Err(contended(topic))
+    }
+
+    fn summary(&self, anchor: Anchor, record: &SchemaRecord) -> Summary {
+        Summary {
+            anchor,
+            is_deletion: record.deleted,
+            is_typed: !schemas::is_of_bytes(&record.schema),
+            fingerprints: schemas::fingerprints(&self.hasher, &record.schema),
+        }
+    }
+
+    /// Reads a version that the view names. The result is `Contended` if that version has been removed since.
+    async fn record(
+        &self,
+        topic: &TopicName,
+        view: &View,
+        version: Option<u64>,
+    ) -> Result<Option<Numbered>, StoreError> {
+        let Some(version) = version else { return Ok(None) };
+        if let Some(last) = view.last.as_ref().filter(|(last, _)| *last == version) {
+            return Ok(Some(last.clone()));
+        }
+        let Some(record) = self.version(topic, version).await? else {
+            self.indexes.lock().remove(&format!("{}/", parent(topic)));
+            return Err(contended(topic));
+        };
+        Ok(Some((version, record)))
+    }
+
+    /// Returns the view's candidate if its stored schema means the same as this one.
+    async fn confirm(
+        &self,
+        topic: &TopicName,
+        view: &View,
+        schema: &api::Schema,
+    ) -> Result<Option<u64>, StoreError> {
+        Ok(version_of(self.record(topic, view, view.versions.candidate).await?.as_slice(), schema))
+    }
+
+    /// Reads the versions with which the strategy compares a schema.
+    async fn compared(
+        &self,
+        topic: &TopicName,
+        view: &View,
+        strategy: Strategy,
+    ) -> Result<Vec<Numbered>, StoreError> {
+        if strategy.is_transitive() {
+            return self.all(topic).await;
+        }
+        Ok(Vec::from_iter(self.record(topic, view, view.versions.latest_typed).await?))
+    }
+}
+
+fn contended(topic: &TopicName) -> StoreError {
+    StoreError::Contended(format!("the schema of topic {topic}"))
+}
+
 /// The version that means the same.
 pub fn version_of(known: &[Numbered], schema: &api::Schema) -> Option<u64> {
     schemas::version_of(known.iter().map(|(version, record)| (*version, &record.schema)), schema)
@@ -236,10 +356,6 @@ pub fn version_of(known: &[Numbered], schema: &api::Schema) -> Option<u64> {
 fn check_new(strategy: Strategy, known: &[Numbered], schema: &api::Schema) -> Result<(), StoreError> {
     schemas::validate(schema)?;
     Ok(schemas::check(strategy, &numbered(known), schema)?)
-}
-
-fn tells_the_data((_, record): &Numbered) -> bool {
-    !schemas::is_of_bytes(&record.schema)
 }
 
 fn numbered(known: &[Numbered]) -> Vec<(u64, &api::Schema)> {

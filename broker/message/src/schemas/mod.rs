@@ -16,6 +16,6 @@ mod validation;
 
 pub use codec::{Codec, Format};
 pub use compatibility::{Incompatible, check, check_consumer, is_of_bytes};
-pub use same::version_of;
+pub use same::{fingerprints, version_of};
 pub use strategy::{Rule, Strategy};
 pub use validation::validate;

@@ -1,5 +1,7 @@
 //! Finds the version of a schema that the topic has already.
 
+use std::hash::BuildHasher;
+
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::schema::Type;
 use serde_json::Value;
@@ -18,6 +20,13 @@ pub fn version_of<'a>(
     }
     let wanted = normal(schema)?;
     of_type.find(|(_, known)| normal(known).as_ref() == Some(&wanted)).map(|(version, _)| version)
+}
+
+/// Returns two hashes for finding a schema among many. Schemas with the same data share the first one, and schemas that mean the
+/// same share the second one. [`version_of`] confirms a match.
+pub fn fingerprints(hasher: &impl BuildHasher, schema: &api::Schema) -> [Option<u64>; 2] {
+    let exact = hasher.hash_one((false, schema.r#type, &schema.schema_data));
+    [Some(exact), normal(schema).map(|normal| hasher.hash_one((true, schema.r#type, normal)))]
 }
 
 /// `None` for types whose data is no JSON in Avro's form.

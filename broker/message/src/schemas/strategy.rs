@@ -51,7 +51,8 @@ impl Strategy {
         }
     }
 
-    pub(super) fn is_transitive(self) -> bool {
+    /// Returns whether a new schema is compared with every earlier version.
+    pub fn is_transitive(self) -> bool {
         matches!(self, Strategy::BackwardTransitive | Strategy::ForwardTransitive | Strategy::FullTransitive)
     }
 

@@ -1,6 +1,7 @@
 //! Stores and the registry over the in-memory metadata store.
 
 mod registry;
+mod schemas;
 mod store;
 
 use std::sync::Arc;
