@@ -7,6 +7,8 @@ mod accept;
 mod http;
 mod ports;
 mod protocols;
+#[cfg(test)]
+mod relay_tests;
 mod start;
 #[cfg(test)]
 mod tests;
