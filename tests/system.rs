@@ -5,3 +5,8 @@ mod admin_rest;
 mod documents;
 mod journeys;
 mod package;
+
+#[test]
+fn the_scheduler_of_tests_reports_every_failure() -> anyhow::Result<()> {
+    magnetar_tests::python::run_suite(".", "schedule", Ok(()))
+}

@@ -1,0 +1,42 @@
+"""Tests the scheduler with shell commands in place of test executables. A fault in it could hide a failed test."""
+
+import contextlib
+import io
+import re
+import tempfile
+import unittest
+
+import schedule
+
+PASSES = "echo 'test result: ok. 1 passed; 0 failed'"
+
+
+class Schedule(unittest.TestCase):
+    def setUp(self):
+        self.folder = self.enterContext(tempfile.TemporaryDirectory())
+        self.enterContext(contextlib.redirect_stdout(io.StringIO()))
+        self.log = io.StringIO()
+
+    def run_scripts(self, scripts):
+        jobs = [schedule.Job(name, ["sh", "-c", script], self.folder) for name, script in scripts.items()]
+        return schedule.run(schedule.in_order(jobs), self.log)
+
+    def test_one_failed_job_fails_the_run_and_the_others_still_run(self):
+        scripts = {f"suite::test_{number}": PASSES for number in range(9)}
+        self.assertFalse(self.run_scripts({"suite::fails": f"{PASSES}; exit 101", **scripts}))
+        self.assertEqual(self.log.getvalue().count("=== ok "), 9)
+
+    def test_a_job_that_is_killed_fails(self):
+        self.assertFalse(self.run_scripts({"suite::killed": f"{PASSES}; kill -9 $$"}))
+
+    def test_a_job_that_exits_before_its_result_fails(self):
+        self.assertFalse(self.run_scripts({"suite::exits": "exit 0"}))
+
+    def test_a_test_that_runs_itself_again_is_counted_once(self):
+        self.assertTrue(self.run_scripts({"suite::nested": f"{PASSES}; {PASSES}"}))
+        self.assertEqual(len(re.findall("^test result:", self.log.getvalue(), re.MULTILINE)), 1)
+
+    def test_cluster_tests_run_one_at_a_time(self):
+        # A job that finds the folder of another one fails. Counting keeps the folder there while a second job could start.
+        alone = f"mkdir busy && seq 3000000 >/dev/null && rmdir busy && {PASSES}"
+        self.assertTrue(self.run_scripts({f"chaos::cluster::test_{number}": alone for number in range(6)}))
