@@ -52,3 +52,48 @@ fn kafkas_own_client_and_tools_work() -> Result<()> {
 fn each_record_comes_once_while_brokers_and_bookies_are_killed() -> Result<()> {
     run("cluster", variable("MAGNETAR_KAFKA").and(etcd::program()).map(drop))
 }
+
+#[test]
+fn logins_work_through_an_oidc_provider_and_with_files_from_openssl() -> Result<()> {
+    run("identity", Ok(()))
+}
+
+#[test]
+fn message_contents_cannot_control_a_terminal() -> Result<()> {
+    run("terminal", Ok(()))
+}
+
+#[test]
+fn a_session_ends_with_its_credentials_or_its_grant() -> Result<()> {
+    run("sessions", Ok(()))
+}
+
+#[test]
+fn a_coordinator_starts_where_its_shard_is_served() -> Result<()> {
+    run("coordinators", Ok(()))
+}
+
+#[test]
+fn groups_count_against_the_limits_of_their_tenant() -> Result<()> {
+    run("group_limits", Ok(()))
+}
+
+#[test]
+fn names_cannot_forge_a_log_line() -> Result<()> {
+    run("names", Ok(()))
+}
+
+#[test]
+fn schemas_count_against_limits_and_limits_need_a_tenant() -> Result<()> {
+    run("tenant_limits", Ok(()))
+}
+
+#[test]
+fn policies_apply_to_the_producers_of_every_protocol() -> Result<()> {
+    run("producers", Ok(()))
+}
+
+#[test]
+fn a_broker_relays_messages_to_the_owner_of_their_topic() -> Result<()> {
+    run("relay", etcd::program().map(drop))
+}
