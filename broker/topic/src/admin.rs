@@ -59,9 +59,9 @@ impl Handle {
         self.look(|topic| Ok(topic.internal_stats())).await
     }
 
-    /// Position of the last durable entry.
+    /// Returns the position of the last entry that readers may see.
     pub async fn last_position(&self) -> Result<Option<Position>, TopicError> {
-        self.look(|topic| Ok(topic.base.log.stored().ok().and_then(|ml| ml.last_confirmed()))).await
+        self.look(|topic| Ok(topic.base.readable_up_to().filter(|_| topic.base.log.is_stored()))).await
     }
 
     /// Why nothing is delivered to a subscription, or (`None`) nothing published.
@@ -95,7 +95,9 @@ impl Handle {
         self.run(move |topic| {
             async move {
                 let found = Finder::of(&topic.base)?.read_at_or_after(position).await?;
-                Ok(found.filter(|entry| entry.position == position).map(peeked))
+                Ok(found
+                    .filter(|entry| entry.position == position && topic.base.is_readable(position))
+                    .map(peeked))
             }
             .boxed()
         })
@@ -234,7 +236,8 @@ impl Handle {
         let name = subscription.to_owned();
         self.run(move |topic| {
             async move {
-                let last = topic.base.log.stored()?.last_confirmed();
+                topic.base.log.stored()?;
+                let last = topic.base.readable_up_to();
                 topic.subscriptions.skip_to(&name, last, &mut topic.base).await.map(drop)
             }
             .boxed()
@@ -313,7 +316,7 @@ impl Handle {
             async move {
                 let list = topic.base.log.stored()?.ledgers();
                 let last = if included { Some(last) } else { list.previous(last) };
-                let last = last.and_then(|last| Some(list.last_confirmed()?.min(last)));
+                let last = last.and_then(|last| Some(topic.base.readable_up_to()?.min(last)));
                 topic.subscriptions.expire_to(&name, last, &mut topic.base).await
             }
             .boxed()
@@ -410,7 +413,8 @@ impl Topic {
         let mark = self.subscriptions.mark_delete(name).ok_or(TopicError::ConsumerNotFound)?;
         let compacted = self.compacted().filter(|_| self.subscriptions.reads_compacted(name));
         let list = self.base.log.ledgers();
-        let mut at = list.last_confirmed().filter(|last| list.first_position().is_some_and(|p| p <= *last));
+        let mut at =
+            self.base.readable_up_to().filter(|last| list.first_position().is_some_and(|p| p <= *last));
         let mut batch_index = -1;
         while let Some(position) = at {
             if compacted.as_ref().is_some_and(|compacted| position <= compacted.horizon()) {

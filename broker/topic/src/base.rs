@@ -41,6 +41,9 @@ pub(super) struct Base {
     pub(super) cut_off: Option<Position>,
     /// Why the topic must end itself; its producers and consumers come back to a fresh one.
     pub(super) failed: Option<String>,
+    /// Lets a test keep [`Self::readable_up_to`] behind the end of the log.
+    #[cfg(test)]
+    pub(super) readable_max: Option<Position>,
 }
 
 /// What one room leaves for another to do once the current event is over.
@@ -66,6 +69,20 @@ impl Base {
     /// Clients that read by index.
     pub(super) fn index_readers(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.readers())
+    }
+
+    /// Returns the last entry that readers may see, or `None` if there is none. Delivery, acknowledgement, skipping, browsing and
+    /// compaction stop here. Retention, recovery and storage statistics use the end of the log, [`Log::last_confirmed`].
+    pub(super) fn readable_up_to(&self) -> Option<Position> {
+        let last = self.log.last_confirmed();
+        #[cfg(test)]
+        let last = last.map(|last| self.readable_max.map_or(last, |max| last.min(max)));
+        last
+    }
+
+    /// Returns whether readers may see the entry at this position, if there is one.
+    pub(super) fn is_readable(&self, position: Position) -> bool {
+        Some(position) <= self.readable_up_to()
     }
 
     /// Ends the topic after the current event.
@@ -111,7 +128,7 @@ impl Base {
         };
         let compacted = compaction.and_then(Compaction::compacted);
         Context {
-            source: self.log.last_confirmed().map(|up_to| source(entries(), up_to)),
+            source: self.readable_up_to().map(|up_to| source(entries(), up_to)),
             compacted: compacted
                 .map(|compacted| source(Entries::Compacted(compacted.clone()), compacted.horizon())),
             topic: self,

@@ -145,6 +145,8 @@ pub async fn open_if(
         // An owner before may have come to no end.
         due: Due { trim: true, ..Due::default() },
         failed: None,
+        #[cfg(test)]
+        readable_max: None,
         quorums: env.config.quorums,
         env,
     };

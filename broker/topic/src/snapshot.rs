@@ -56,7 +56,7 @@ impl Topic {
             })
             .collect();
         let current = last.filter(|p| list.get(p.ledger_id).is_some_and(|info| info.entries().is_none()));
-        let mut cursors = self.subscriptions.cursors(list);
+        let mut cursors = self.subscriptions.cursors(&self.base);
         if let Some(compaction) = &self.compaction {
             cursors.insert(compaction::CURSOR.to_owned(), of_compaction(compaction, list));
         }
@@ -70,7 +70,7 @@ impl Topic {
             current_ledger_entries: current.map_or(0, |p| p.entry_id.0 + 1),
             current_ledger_size: ml.size_bytes().saturating_sub(closed_size),
             last_ledger_created_timestamp: iso8601(self.loaded_ms),
-            waiting_cursors_count: self.subscriptions.waiting_len(list) as u64,
+            waiting_cursors_count: self.subscriptions.waiting_len(&self.base) as u64,
             pending_add_entries_count: pending as u64,
             last_confirmed_entry: last.map_or_else(|| list.latest().to_string(), |p| p.to_string()),
             state: if self.base.terminated { "Terminated" } else { "LedgerOpened" }.into(),

@@ -180,6 +180,7 @@ impl Topic {
 
     /// Begins a compaction of the log up to `to`, or with `None` a rewrite of the compacted ledger alone. None may be running.
     pub(crate) async fn compact_up_to(&mut self, to: Option<Position>) -> Result<(), TopicError> {
+        let to = to.min(self.base.readable_up_to());
         let (cleanup, now_ms) = (self.base.policies.cleanup(), self.base.now_ms());
         if cleanup.compaction.is_some() {
             // A message that is compacted without an index can never get one.

@@ -21,14 +21,20 @@ pub struct Backlog {
     reader: MlReader,
     cursor: Cursor,
     ledgers: LedgerList,
+    readable_up_to: Option<Position>,
     next: Position,
     passed: usize,
 }
 
 impl Backlog {
-    pub(crate) fn new(reader: MlReader, cursor: Cursor, ledgers: LedgerList) -> Self {
+    pub(crate) fn new(
+        reader: MlReader,
+        cursor: Cursor,
+        ledgers: LedgerList,
+        readable_up_to: Option<Position>,
+    ) -> Self {
         let next = ledgers.next_after(cursor.mark_delete());
-        Backlog { reader, cursor, ledgers, next, passed: 0 }
+        Backlog { reader, cursor, ledgers, readable_up_to, next, passed: 0 }
     }
 
     /// Goes on at this entry, if it is not before.
@@ -43,7 +49,7 @@ impl Backlog {
 
     /// Some of the next entries, in order; none at the end, or where it was left.
     pub async fn next(&mut self) -> Result<Vec<PeekedEntry>, TopicError> {
-        let Some(last) = self.ledgers.last_confirmed() else { return Ok(Vec::new()) };
+        let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         loop {
             while self.next <= last && self.cursor.is_acked(self.next) && self.passed < PASSED_MAX {
                 self.next = self.ledgers.next_valid(self.next);

@@ -16,13 +16,19 @@ const READ_ENTRIES: usize = 4_000;
 pub struct History {
     reader: MlReader,
     ledgers: LedgerList,
+    readable_up_to: Option<Position>,
     /// Of the subscription whose backlog alone is of interest.
     cursor: Option<Cursor>,
 }
 
 impl History {
-    pub(crate) fn new(reader: MlReader, ledgers: LedgerList, cursor: Option<Cursor>) -> Self {
-        History { reader, ledgers, cursor }
+    pub(crate) fn new(
+        reader: MlReader,
+        ledgers: LedgerList,
+        readable_up_to: Option<Position>,
+        cursor: Option<Cursor>,
+    ) -> Self {
+        History { reader, ledgers, readable_up_to, cursor }
     }
 
     pub fn ledgers(&self) -> &LedgerList {
@@ -60,13 +66,13 @@ impl History {
 
     /// Some entries from a position on, as they are stored; none at the end. Cancel-safe.
     pub async fn read(&self, from: Position, bytes_max: usize) -> Result<Vec<(Position, Bytes)>, TopicError> {
-        let Some(last) = self.ledgers.last_confirmed() else { return Ok(Vec::new()) };
+        let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         let read = self.reader.read(from, READ_ENTRIES, bytes_max.min(READ_BYTES), last).await;
         read.map_err(|error| TopicError::Persistence(error.to_string()))
     }
 
     pub async fn entry(&self, position: Position) -> Result<Option<Entry>, TopicError> {
-        if !self.ledgers.holds(position) {
+        if !self.ledgers.holds(position) || Some(position) > self.readable_up_to {
             return Ok(None);
         }
         Ok(self.finder().read_at_or_after(position).await?.filter(|entry| entry.position == position))
@@ -77,9 +83,9 @@ impl History {
         Ok(self.finder().find_by_time(unix_ms).await?.unwrap_or(self.end()))
     }
 
-    /// Behind the last entry.
+    /// Returns the position behind the last readable entry.
     pub fn end(&self) -> Position {
-        self.ledgers.latest().next_position()
+        self.readable_up_to.map_or_else(|| self.ledgers.earliest(), MarkDelete::after).next_position()
     }
 
     fn finder(&self) -> Finder<'_> {

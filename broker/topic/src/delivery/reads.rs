@@ -74,7 +74,7 @@ impl Entries {
 pub(crate) struct Source {
     pub reader: Entries,
     pub done: Events,
-    /// Last durable entry, or the last one that was compacted.
+    /// The last readable entry, or the last one that was compacted.
     pub up_to: Position,
     pub bytes_max: usize,
 }

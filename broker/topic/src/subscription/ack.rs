@@ -49,7 +49,7 @@ impl Subscription {
     fn ack(&mut self, id: ConsumerId, acks: Acks, cx: &Context<'_>) -> Result<(), String> {
         let mut entries = acks.entries.into_iter();
         // An id beyond the end is a client's mistake; taking it would acknowledge messages that were never delivered.
-        let exists = |acked: &Acked| cx.ledgers().last_confirmed().is_some_and(|last| acked.position <= last);
+        let exists = |acked: &Acked| cx.topic.is_readable(acked.position);
         let (mut messages, mut refused) = (0, false);
         if acks.cumulative {
             let single = self.kind.is_single();

@@ -46,7 +46,7 @@ impl Subscriptions {
         base: &Base,
     ) -> Result<Option<Position>, TopicError> {
         let (subscription, list) = (self.find(name)?, base.log.ledgers());
-        let Some(last) = list.last_confirmed() else { return Ok(None) };
+        let Some(last) = base.readable_up_to() else { return Ok(None) };
         let mut left = n;
         let mut position = list.next_after(subscription.cursor.mark_delete());
         let mut found = None;
@@ -113,8 +113,8 @@ impl Subscriptions {
         let list = base.log.ledgers();
         let from = list.next_after(self.find(name)?.cursor.mark_delete());
         let target = match base.by_age()?.first_since(from, before).await? {
-            Some((first, _)) => list.previous(first),
-            None => list.last_confirmed(),
+            Some((first, _)) => list.previous(first).min(base.readable_up_to()),
+            None => base.readable_up_to(),
         };
         self.expire_to(name, target, base).await
     }
@@ -135,14 +135,19 @@ impl Subscriptions {
     /// The backlog as it is now, to be read beside the topic.
     pub(crate) fn backlog(&self, name: &str, base: &Base) -> Result<Box<Backlog>, TopicError> {
         let (subscription, ml) = (self.find(name)?, base.log.stored()?);
-        Ok(Box::new(Backlog::new(ml.reader(), subscription.cursor.clone(), ml.ledgers().clone())))
+        Ok(Box::new(Backlog::new(
+            ml.reader(),
+            subscription.cursor.clone(),
+            ml.ledgers().clone(),
+            base.readable_up_to(),
+        )))
     }
 
     /// With the cursor of a subscription, if one is named.
     pub(crate) fn history(&self, name: Option<&str>, base: &Base) -> Result<History, TopicError> {
         let ml = base.log.stored()?;
         let cursor = name.map(|name| self.find(name).map(|found| found.cursor.clone())).transpose()?;
-        Ok(History::new(ml.reader(), ml.ledgers().clone(), cursor))
+        Ok(History::new(ml.reader(), ml.ledgers().clone(), base.readable_up_to(), cursor))
     }
 
     pub(crate) async fn peek(

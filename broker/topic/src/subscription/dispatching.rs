@@ -118,7 +118,7 @@ impl Subscription {
 
     /// Nothing is stored: what no consumer could take now is lost.
     fn drop_rest(&mut self, cx: &Context<'_>) {
-        let Some(last) = cx.ledgers().last_confirmed() else { return };
+        let Some(last) = cx.topic.readable_up_to() else { return };
         let first = match self.dispatcher.tracks_entries() {
             // What was delivered is acknowledged already.
             true => self.first_position(cx.ledgers()),

@@ -49,7 +49,7 @@ use crate::policies::Rate;
 /// What subscriptions borrow from their topic while they work.
 pub(super) struct Context<'a> {
     pub(super) topic: &'a Base,
-    /// `None` while nothing is durable.
+    /// `None` while nothing is readable.
     pub(super) source: Option<Source>,
     /// What was compacted, for those who read it so; `None` while nothing was.
     pub(super) compacted: Option<Source>,

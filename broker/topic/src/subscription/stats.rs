@@ -99,13 +99,13 @@ impl Subscriptions {
         Ok(stats)
     }
 
-    pub(crate) fn cursors(&self, list: &LedgerList) -> BTreeMap<String, CursorInternalStats> {
-        self.by_name.values().map(|s| (s.name.to_string(), cursor(s, list))).collect()
+    pub(crate) fn cursors(&self, base: &Base) -> BTreeMap<String, CursorInternalStats> {
+        self.by_name.values().map(|s| (s.name.to_string(), cursor(s, base))).collect()
     }
 
     /// How many have got everything.
-    pub(crate) fn waiting_len(&self, list: &LedgerList) -> usize {
-        self.by_name.values().filter(|s| is_waiting(s, list)).count()
+    pub(crate) fn waiting_len(&self, base: &Base) -> usize {
+        self.by_name.values().filter(|s| !base.is_readable(s.read_position)).count()
     }
 
     /// Where the backlogs begin that are not empty.
@@ -119,10 +119,6 @@ impl Subscriptions {
         };
         Ok(self.by_name.values().filter_map(begin).collect())
     }
-}
-
-fn is_waiting(subscription: &Subscription, list: &LedgerList) -> bool {
-    list.last_confirmed().is_none_or(|last| subscription.read_position > last)
 }
 
 fn subscription_stats(
@@ -218,14 +214,15 @@ fn consumer_stats(consumer: &mut Consumer, dispatcher: &Dispatcher, now: Duratio
     }
 }
 
-fn cursor(subscription: &Subscription, list: &LedgerList) -> CursorInternalStats {
+fn cursor(subscription: &Subscription, base: &Base) -> CursorInternalStats {
+    let list = base.log.ledgers();
     let (ranges, number) = subscription.cursor.ranges(RANGES_SHOWN);
     let shown: Vec<String> = ranges.iter().map(|range| range.to_string()).collect();
     let (ahead, replay) = subscription.reads.pending();
     CursorInternalStats {
         mark_delete_position: subscription.cursor.mark_delete().to_string(),
         read_position: subscription.read_position.to_string(),
-        waiting_read_op: is_waiting(subscription, list),
+        waiting_read_op: !base.is_readable(subscription.read_position),
         pending_read_ops: u64::from(ahead) + u64::from(replay),
         messages_consumed_counter: subscription.counters.acked.messages,
         cursor_ledger: -1,

@@ -144,7 +144,7 @@ impl Subscription {
         if self.reads.pending() != (false, false) {
             return Some(flowing("entries are being read from the bookies"));
         }
-        let unread = cx.ledgers().last_confirmed().is_some_and(|last| self.read_position <= last);
+        let unread = cx.topic.is_readable(self.read_position);
         if let Some(error) = self.departing.last_error() {
             return Some(stands(format!(
                 "{} dead letters could not be stored: {error}",

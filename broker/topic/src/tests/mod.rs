@@ -14,6 +14,7 @@ mod lifecycle;
 mod policies;
 mod producing;
 mod rates;
+mod readable;
 mod shared;
 mod streaming;
 mod volatile;

@@ -333,7 +333,7 @@ fn release_cache(rooms: &mut Rooms<'_>) {
     }
     let position = match rooms.subscriptions.acknowledged_by_present() {
         Some(mark) => mark.position(),
-        None => rooms.base.log.last_confirmed(),
+        None => rooms.base.readable_up_to(),
     };
     if let Some(position) = position {
         rooms.base.cache.release(position);
