@@ -1,5 +1,7 @@
 //! Looks through a backlog: how many messages it has, and what entry filters would take out of it.
 
+use std::sync::Arc;
+
 use axum::Json;
 use magnetar_broker_topic::{PeekedEntry, is_filtered};
 use serde::Serialize;
@@ -37,7 +39,8 @@ pub(super) async fn analyze(
     body: Body,
 ) -> AdminResult<Json<Analysis>> {
     let handle = targets::load(&service, &topic).await?;
-    let arguments = handle.subscription_properties(&name, None).await?;
+    let arguments = Arc::new(handle.subscription_properties(&name, None).await?);
+    let converter = handle.converter().await?;
     let is_on = service.policies.of(&topic).await?.filter_by_properties;
     let mut backlog = handle.backlog(&name).await?;
     if let Some(id) = body.optional_json::<MessageId>()?
@@ -55,7 +58,7 @@ pub(super) async fn analyze(
             if analysis.entries >= ENTRIES_MAX {
                 return Ok(Json(Analysis { aborted: true, ..analysis }));
             }
-            let is_rejected = is_on && is_filtered(&arguments, &entry);
+            let is_rejected = is_on && is_filtered(&converter, &arguments, &entry).await?;
             analysis.add(&entry, is_rejected)?;
         }
     }

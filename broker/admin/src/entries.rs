@@ -2,17 +2,18 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use axum::Json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use magnetar_broker_message::compression::inflate;
+use magnetar_broker_message::contents::open_within;
+use magnetar_broker_message::{Entry, Expansion, Form};
 use magnetar_broker_topic::timestamp::iso8601;
-use magnetar_broker_topic::{InternalStats, LedgerInternalStats, PeekedEntry};
+use magnetar_broker_topic::{Handle, InternalStats, LedgerInternalStats, PeekedEntry};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::MessageMetadata;
-use magnetar_proto::pulsar::entry;
-use prost::Message;
+use magnetar_proto::pulsar::{entry, message};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -22,6 +23,13 @@ use super::message_id::MessageId;
 use super::routes::Need::Consume;
 use super::routes::{get, put};
 use super::{Routes, Service, header_names, message_id, targets};
+
+/// A longer key or producer name is left out of the headers, and so are longer properties. An unread answer keeps its headers in
+/// memory, and HTTP clients accept less than this.
+const HEADER_BYTES_MAX: usize = 256 << 10;
+
+/// The body is handed over in pieces, so that the HTTP server never copies all of it into a buffer of its own.
+const PIECE_BYTES: usize = 64 << 10;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -44,9 +52,10 @@ async fn peek(
     Subscription(subscription): Subscription,
     Last(n): Last<u64>,
 ) -> AdminResult<Response> {
-    let found = targets::load(&service, &topic).await?.peek(&subscription, n).await?;
+    let handle = targets::load(&service, &topic).await?;
+    let found = handle.peek_as(&subscription, n, Form::Uncompressed).await?;
     let entry = found.ok_or_else(|| AdminError::not_found(format!("message {n} of the backlog")))?;
-    answer(entry).await
+    answer(&handle, entry).await
 }
 
 async fn read(
@@ -55,8 +64,9 @@ async fn read(
     InPath(PositionPath { ledger, entry }): InPath<PositionPath>,
 ) -> AdminResult<Response> {
     let position = Position { ledger_id: LedgerId(ledger), entry_id: EntryId(entry) };
-    let found = targets::load(&service, &topic).await?.read(position).await?;
-    answer(found.ok_or_else(|| AdminError::not_found(format!("entry {position}")))?).await
+    let handle = targets::load(&service, &topic).await?;
+    let found = handle.read_as(position, Form::Uncompressed).await?;
+    answer(&handle, found.ok_or_else(|| AdminError::not_found(format!("entry {position}")))?).await
 }
 
 async fn find_by_time(
@@ -90,8 +100,9 @@ async fn examine(service: Service, Topic(topic): Topic, params: Params) -> Admin
     for (ledger_id, entries, _) in ledgers {
         if before < entries {
             let entry_id = EntryId(if from_latest { entries - 1 - before } else { before });
-            let found = handle.read(Position { ledger_id, entry_id }).await?;
-            return answer(found.ok_or_else(|| AdminError::not_found(format!("message {n}")))?).await;
+            let found = handle.read_as(Position { ledger_id, entry_id }, Form::Uncompressed).await?;
+            return answer(&handle, found.ok_or_else(|| AdminError::not_found(format!("message {n}")))?)
+                .await;
         }
         before -= entries;
     }
@@ -128,22 +139,27 @@ fn ledgers(stats: &InternalStats) -> Vec<(LedgerId, u64, u64)> {
 
 /// How many messages an entry holds.
 pub(super) fn messages_in(entry: &PeekedEntry) -> AdminResult<u32> {
-    let parts = entry::split(&entry.headers_and_payload).map_err(AdminError::internal)?;
-    let metadata = MessageMetadata::decode(parts.metadata).map_err(AdminError::internal)?;
-    Ok(u32::try_from(metadata.num_messages_in_batch()).unwrap_or(1))
+    Ok(message::summarize_entry(&entry.headers_and_payload).map_err(AdminError::internal)?.num_messages)
 }
 
-/// The payload (of a batch all of it), decompressed unless it is encrypted; the metadata becomes headers.
-async fn answer(peeked: PeekedEntry) -> AdminResult<Response> {
-    let parts = entry::split(&peeked.headers_and_payload).map_err(AdminError::internal)?;
-    let metadata = MessageMetadata::decode(parts.metadata).map_err(AdminError::internal)?;
-    let headers = headers(peeked.position, &metadata);
-    let payload = match metadata.encryption_keys.is_empty() {
-        true => inflate(metadata.compression(), &parts.payload, metadata.uncompressed_size()),
-        false => Some(parts.payload),
+/// Answers with the payload of an entry that was read as [`Form::Uncompressed`]. The metadata becomes headers.
+async fn answer(topic: &Handle, entry: Entry) -> AdminResult<Response> {
+    if !Form::Uncompressed.fits(&entry) {
+        return Err(AdminError::internal(
+            "the payload is not what its metadata says, or is larger than 64 MiB",
+        ));
+    }
+    let payload = entry::split(&entry.bytes).map_err(AdminError::internal)?.payload;
+    let describe = |entry: &Entry, expansion: &mut Expansion| {
+        open_within(&entry.bytes, expansion).map(|(metadata, _)| headers(entry.position, &metadata))
     };
-    let payload = payload.ok_or_else(|| AdminError::internal("the payload is not what its metadata says"))?;
-    Ok(header_names::as_told((headers, payload).into_response()).await)
+    let mut headers = topic.converter().await?.run(entry, describe).await?.map_err(AdminError::internal)?;
+    headers.insert(header::CONTENT_LENGTH, payload.len().into());
+    let starts = (0..payload.len()).step_by(PIECE_BYTES);
+    let pieces =
+        starts.map(move |at| Ok::<_, Infallible>(payload.slice(at..payload.len().min(at + PIECE_BYTES))));
+    let body = axum::body::Body::from_stream(futures::stream::iter(pieces));
+    Ok(header_names::as_told((headers, body).into_response()).await)
 }
 
 fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
@@ -151,7 +167,9 @@ fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     // What cannot be in a header (line breaks in a key, say) is left out.
     let mut set = |name: &'static str, value: String| {
-        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+        if value.len() <= HEADER_BYTES_MAX
+            && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
+        {
             headers.insert(HeaderName::from_static(name), value);
         }
     };

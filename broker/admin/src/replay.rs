@@ -10,7 +10,8 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use magnetar_broker_core::access::{Denied, Permission, Scope};
 use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
-use magnetar_broker_topic::{Acked, Handle, History, Returned, returned};
+use magnetar_broker_message::Expansion;
+use magnetar_broker_topic::{Acked, Handle, History, Returned, returned_within};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto::ids::Position;
 use parking_lot::Mutex;
@@ -164,6 +165,7 @@ impl<'a> Replay<'a> {
                 self.history = self.handle.history(Some(self.subscription)).await?;
                 let letters = self
                     .letters(&entry.headers_and_payload)
+                    .await?
                     .map(|all| self.unacked(entry.position, all, None));
                 self.send(
                     letters,
@@ -181,7 +183,7 @@ impl<'a> Replay<'a> {
         let no_letter = || {
             AdminError::precondition(format!("{id} names no topic that it came from; it is no dead letter"))
         };
-        let all = self.letters(&stored).ok_or_else(no_letter)?;
+        let all = self.letters(&stored).await?.ok_or_else(no_letter)?;
         let (count, letters) = (all.len() as u32, self.unacked(id.position, all, id.index));
         if letters.is_empty() {
             let reason = format!(
@@ -192,14 +194,18 @@ impl<'a> Replay<'a> {
         }
         let letters = match change.is_none() {
             true => Some(letters),
-            false => self.letters(&self.browser.changed(self.topic, stored, change).await?),
+            false => self.letters(&self.browser.changed(self.topic, stored, change).await?).await?,
         };
         let remaining = id.index.filter(|_| count > 1).map(|index| all_but(index, count)).unwrap_or_default();
         self.send(letters, Acked { position: id.position, remaining, batch_size: Some(count) }).await
     }
 
-    fn letters(&self, stored: &Bytes) -> Option<Returned> {
-        returned(stored, self.browser.service.clock.unix_ms()).ok()?
+    async fn letters(&self, stored: &Bytes) -> AdminResult<Option<Returned>> {
+        let now_ms = self.browser.service.clock.unix_ms();
+        let restore = move |stored: &Bytes, expansion: &mut Expansion| {
+            returned_within(stored, now_ms, expansion).ok()?
+        };
+        Ok(self.handle.converter().await?.run(stored.clone(), restore).await?)
     }
 
     fn unacked(&self, position: Position, letters: Returned, only: Option<u32>) -> Returned {

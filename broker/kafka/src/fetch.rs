@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::select_all;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
-use magnetar_broker_message::conversion;
+use magnetar_broker_message::{Entry, Form};
 use magnetar_broker_topic::{IndexReader, Read};
 use magnetar_common::budget::Ticket;
 use magnetar_proto::kafka::fetch::{self, Partition};
@@ -65,6 +65,8 @@ struct Gathered {
     is_behind: bool,
     /// A partition's rate lets it go on at this time.
     resumes_at: Option<Duration>,
+    /// The end of the client's `max_wait_ms`, on the broker's clock.
+    deadline: Duration,
 }
 
 impl Fetching {
@@ -96,6 +98,7 @@ impl Fetching {
             ticket: None,
             is_behind: false,
             resumes_at: None,
+            deadline,
         };
         self.turn = self.turn.wrapping_add(1);
         loop {
@@ -220,31 +223,22 @@ impl Part {
         while self.next < self.answer.end && gathered.takes_more(self.room) {
             let wanted = gathered.reserve(context, self.room);
             let read = session.reader.read(self.next.unsigned_abs(), wanted).await?;
-            let batches: Box<dyn Iterator<Item = (u64, u64, Bytes)> + Send> = match read {
-                Read::Entries(entries) => Box::new(
-                    entries
-                        .into_iter()
-                        .map(|entry| (entry.index, entry.end_index(), conversion::to_kafka(&entry))),
-                ),
+            let mut taking =
+                Taking { answer: &mut self.answer, next: &mut self.next, room: &mut self.room, gathered };
+            match read {
+                Read::Entries(entries) => {
+                    if !taking.add_entries(&entries, &mut session.reader, context).await? {
+                        // Other partitions may have something that needs no conversion.
+                        gathered.is_behind |= gathered.bytes > 0;
+                        break;
+                    }
+                }
                 // A batch without records moves the consumer on.
-                Read::Gap(end) => Box::new([(end - 1, end, batch::build(&[], 0))].into_iter()),
+                Read::Gap(end) => _ = taking.add(end - 1, end, batch::build(&[], 0)),
                 Read::Wait(until) => {
                     gathered.resumes_at = Some(gathered.resumes_at.map_or(until, |at| at.min(until)));
                     break;
                 }
-            };
-            for (first, end, batch) in batches {
-                // The first batch of an answer is sent whatever its size, or its consumer would be stuck.
-                if gathered.bytes > 0
-                    && (batch.len() > self.room || gathered.bytes + batch.len() > gathered.bytes_max)
-                {
-                    self.room = 0;
-                    break;
-                }
-                (self.room, gathered.bytes) =
-                    (self.room.saturating_sub(batch.len()), gathered.bytes + batch.len());
-                self.next = end.cast_signed();
-                self.answer.batches.push((first.cast_signed(), batch));
             }
             if gathered.bytes >= bytes_min {
                 break;
@@ -254,6 +248,76 @@ impl Part {
         self.answer.end = self.answer.end.max(self.next);
         gathered.is_behind |= self.next < self.answer.end && !gathered.takes_more(self.room);
         Ok(())
+    }
+}
+
+/// Adds batches to the answer for one partition.
+struct Taking<'a> {
+    answer: &'a mut Partition,
+    next: &'a mut i64,
+    room: &'a mut usize,
+    gathered: &'a mut Gathered,
+}
+
+impl Taking<'_> {
+    /// Adds the entries that fit, converting those of Pulsar's producers. Returns false if it stopped because the tenant has no
+    /// memory for converted entries.
+    async fn add_entries(
+        &mut self,
+        mut entries: &[Entry],
+        reader: &mut IndexReader,
+        context: &Context,
+    ) -> Result<bool, Refusal> {
+        while let Some(first) = entries.first().filter(|_| self.gathered.takes_more(*self.room)) {
+            if Form::Kafka.fits(first) {
+                self.add(first.index, first.end_index(), first.bytes.clone());
+                entries = &entries[1..];
+                continue;
+            }
+            // An answer that has batches already does not wait: it may hold the memory that it would wait for.
+            let (clock, deadline) = (&context.service.clock, self.gathered.deadline);
+            let may_wait = self.gathered.bytes == 0;
+            let timeout = async move {
+                if may_wait {
+                    clock.sleep(deadline.saturating_sub(clock.now())).await;
+                }
+            };
+            let converted = reader.converter().await?.convert(entries, Form::Kafka, timeout).await?;
+            if converted.is_empty() {
+                return Ok(false);
+            }
+            let (stored, rest) = entries.split_at(converted.len());
+            entries = rest;
+            let mut expanded = 0;
+            for (stored, converted) in stored.iter().zip(converted) {
+                let growth = converted.bytes.len().saturating_sub(stored.bytes.len());
+                if !self.add(stored.index, stored.end_index(), converted.bytes) {
+                    break;
+                }
+                expanded += growth;
+            }
+            if expanded > 0 {
+                reader.count_expansion(expanded).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns false if the batch does not fit. The partition then takes nothing more.
+    fn add(&mut self, first: u64, end: u64, batch: Bytes) -> bool {
+        let gathered = &mut *self.gathered;
+        // The first batch of an answer is sent whatever its size, or its consumer would be stuck.
+        if gathered.bytes > 0
+            && (batch.len() > *self.room || gathered.bytes + batch.len() > gathered.bytes_max)
+        {
+            *self.room = 0;
+            return false;
+        }
+        *self.room = self.room.saturating_sub(batch.len());
+        gathered.bytes += batch.len();
+        *self.next = end.cast_signed();
+        self.answer.batches.push((first.cast_signed(), batch));
+        true
     }
 }
 

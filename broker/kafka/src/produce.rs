@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::client::{ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
-use magnetar_broker_message::{Format, conversion};
-use magnetar_broker_topic::Bounds;
+use magnetar_broker_message::Format;
+use magnetar_broker_topic::{Bounds, Converter};
 use magnetar_proto::kafka::batch::{self, Sequence};
 use magnetar_proto::kafka::frame::Header;
 use magnetar_proto::kafka::messages::init_producer_id_request::InitProducerIdRequestData;
@@ -46,6 +46,7 @@ struct Session {
     opened: Opened,
     id: u64,
     producer: Producer,
+    converter: Converter,
     settings: ForProducers,
     bounds: watch::Receiver<Bounds>,
     used_at: Duration,
@@ -154,6 +155,7 @@ impl Producing {
                 context.service.producer_schema(&opened.topic, None).await?;
                 let settings = context.for_producers(&opened.topic).await?;
                 let bounds = opened.handle.index().await?;
+                let converter = opened.handle.converter().await?;
                 let options = ProducerOptions {
                     id,
                     format: Format::Kafka,
@@ -166,7 +168,7 @@ impl Producing {
                 let producer =
                     Producer::attach(&context.service, &opened.topic, topic, &options, sender.clone())
                         .await?;
-                Ok(Session { opened, id, producer, settings, bounds, used_at: now })
+                Ok(Session { opened, id, producer, converter, settings, bounds, used_at: now })
             };
             let session = context.open(key.0.as_str(), key.1, Use::Produce, enter).await;
             (key, session)
@@ -202,7 +204,7 @@ impl Producing {
             return Err(Refusal::new(Code::MessageTooLarge, reason));
         }
         let header = batch::verify_checksum(&batch)?;
-        batch = conversion::check_records(&header, batch, needs_keys)?;
+        batch = session.converter.check_records(header, batch, needs_keys).await??;
         if let Some((sequence, (first, _))) = header.sequence.zip(self.unbegun.get(&slot.key)) {
             if sequence.first > 0 && (Sequence { first: 0, ..sequence }) == *first {
                 return Err(Refusal::new(TRY_AGAIN, "the producer's first batch has to come first"));

@@ -8,12 +8,34 @@ use flate2::write::{GzEncoder, ZlibEncoder};
 use magnetar_proto::kafka::batch::Codec;
 use magnetar_proto::pulsar::api::CompressionType;
 
-/// A batch that claims to be larger is not looked into: no client makes one of more than a few MiB.
-pub(super) const INFLATED_BYTES_MAX: usize = 64 << 20;
+use super::expansion::Expansion;
 
-/// `None`: it is not what it claims to be. Takes no more memory than `size`, which the metadata gives.
+/// A larger payload is never decompressed. No client makes a batch of more than a few MiB.
+const INFLATED_BYTES_MAX: usize = 64 << 20;
+
+/// The cost of setting up a decoder. It keeps all decompression off the threads that serve clients.
+const DECODER_BYTES: usize = Expansion::INLINE_BYTES + 1;
+
+/// Like [`inflate_within`], with the highest limit.
 pub fn inflate(compression: CompressionType, payload: &Bytes, size: u32) -> Option<Bytes> {
-    let size = usize::try_from(size).ok().filter(|size| *size <= INFLATED_BYTES_MAX)?;
+    inflate_within(compression, payload, size, &mut Expansion::largest())
+}
+
+/// Decompresses a Pulsar payload to the `size` that its metadata states. Returns `None` if it is damaged, has another size, or is
+/// too large.
+pub(super) fn inflate_within(
+    compression: CompressionType,
+    payload: &Bytes,
+    size: u32,
+    expansion: &mut Expansion,
+) -> Option<Bytes> {
+    let size = size as usize;
+    if compression != CompressionType::None {
+        if size > INFLATED_BYTES_MAX {
+            expansion.exceed();
+        }
+        expansion.take(DECODER_BYTES + size)?;
+    }
     let plain = match compression {
         CompressionType::None => return Some(payload.clone()),
         CompressionType::Lz4 => lz4_flex::block::decompress(payload, size).ok()?,
@@ -31,18 +53,26 @@ pub fn inflate(compression: CompressionType, payload: &Bytes, size: u32) -> Opti
     (plain.len() == size).then(|| plain.into())
 }
 
-/// The records of a batch of Kafka's. `None`: they are not what they claim to be, or too large.
-pub(super) fn inflate_records(codec: Codec, packed: Bytes) -> Option<Bytes> {
+/// Decompresses the records of a Kafka batch. Returns `None` if they are damaged or too large.
+pub(super) fn inflate_records(codec: Codec, packed: Bytes, expansion: &mut Expansion) -> Option<Bytes> {
+    if codec != Codec::None {
+        expansion.take(DECODER_BYTES)?;
+    }
     let reader: Box<dyn Read> = match codec {
         Codec::None => return Some(packed),
-        Codec::Snappy => return inflate_snappy(&packed),
+        Codec::Snappy => return inflate_snappy(&packed, expansion),
         Codec::Gzip => Box::new(MultiGzDecoder::new(&packed[..])),
         Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(&packed[..])),
         Codec::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(&packed[..]).ok()?),
     };
+    let bytes_max = expansion.left().min(INFLATED_BYTES_MAX);
     let mut plain = Vec::new();
-    reader.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(&mut plain).ok()?;
-    (plain.len() <= INFLATED_BYTES_MAX).then(|| plain.into())
+    let read = reader.take(bytes_max as u64 + 1).read_to_end(&mut plain);
+    if plain.len() > bytes_max {
+        expansion.exceed();
+    }
+    expansion.take(plain.len())?;
+    read.ok().map(|_| plain.into())
 }
 
 /// Compresses the records of a batch that came with `codec`. Gzip stands in for Snappy and LZ4, whose framing differs between
@@ -60,12 +90,16 @@ pub(super) fn deflate_records(codec: Codec, plain: Bytes) -> Option<(Codec, Byte
 }
 
 /// Java's clients write a magic, two versions, and blocks behind their lengths; others one bare block.
-fn inflate_snappy(packed: &[u8]) -> Option<Bytes> {
+fn inflate_snappy(packed: &[u8], expansion: &mut Expansion) -> Option<Bytes> {
     let mut plain = Vec::new();
     let mut add = |block: &[u8]| {
-        snap::raw::decompress_len(block).ok().filter(|len| plain.len() + len <= INFLATED_BYTES_MAX)?;
-        plain.extend(snap::raw::Decoder::new().decompress_vec(block).ok()?);
-        Some(())
+        let (start, size) = (plain.len(), snap::raw::decompress_len(block).ok()?);
+        if start + size > INFLATED_BYTES_MAX {
+            expansion.exceed();
+        }
+        expansion.take(size)?;
+        plain.resize(start + size, 0);
+        snap::raw::Decoder::new().decompress(block, &mut plain[start..]).ok().map(drop)
     };
     match packed.strip_prefix(b"\x82SNAPPY\0") {
         None => add(packed)?,

@@ -1,35 +1,99 @@
 //! The messages of an entry. No IO.
 
 use bytes::Bytes;
-use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::{batch, entry};
 use prost::Message;
 
-use super::compression::inflate;
+use super::compression::inflate_within;
 use super::conversion;
+use super::expansion::Expansion;
 
-/// An entry's metadata and payload, from its bytes with or without what a broker put in front. A batch of Kafka's is converted.
+/// Decoded metadata takes up to this many times its encoded size: an empty property has two bytes.
+const DECODED_FACTOR: usize = 48;
+
+/// The memory of one decoded message without its texts, and the same for one property. Each is enough for either protocol.
+pub(super) const MESSAGE_BYTES: usize = 128;
+pub(super) const PROPERTY_BYTES: usize = 128;
+
+/// The memory of one message in the lists that callers of [`messages_within`] make.
+const LISTED_BYTES: usize = 2 * size_of::<(SingleMessageMetadata, Bytes)>();
+
+const TOO_LARGE: &str = "the entry is too large to decode";
+
+/// Like [`open_within`], with the highest limit.
 pub fn open(stored: &Bytes) -> Result<(MessageMetadata, Bytes), String> {
-    let parts = entry::split(stored).map_err(|error| error.to_string())?;
-    let is_kafka = conversion::is_kafka(&parts);
-    let metadata = MessageMetadata::decode(parts.metadata).map_err(|error| error.to_string())?;
-    Ok(if is_kafka {
-        conversion::to_pulsar(&parts.payload, metadata.publish_time)
-    } else {
-        (metadata, parts.payload)
-    })
+    open_within(stored, &mut Expansion::largest())
 }
 
-/// The messages of a batch. `None`: it is no batch, or it cannot be looked into: it is encrypted, not well-formed, or
-/// compressed in a way that is not known.
-pub fn messages(metadata: &MessageMetadata, payload: &Bytes) -> Option<Vec<(SingleMessageMetadata, Bytes)>> {
-    let count = u32::try_from(metadata.num_messages_in_batch?).ok()?;
+/// Returns an entry's metadata and payload. The entry may have the broker's metadata in front. A Kafka batch is converted.
+pub fn open_within(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), String> {
+    let parts = entry::split(stored).map_err(|error| error.to_string())?;
+    let size = parts.metadata.len();
+    expansion.check(size.saturating_mul(DECODED_FACTOR)).ok_or(TOO_LARGE)?;
+    let is_kafka = conversion::is_kafka(&parts);
+    let metadata = MessageMetadata::decode(parts.metadata).map_err(|error| error.to_string())?;
+    let keys = metadata.encryption_keys.iter().map(|key| PROPERTY_BYTES + properties_bytes(&key.metadata));
+    expansion.take(size + properties_bytes(&metadata.properties) + keys.sum::<usize>()).ok_or(TOO_LARGE)?;
+    if is_kafka {
+        return Ok(conversion::to_pulsar(&parts.payload, metadata.publish_time, expansion));
+    }
+    Ok((metadata, parts.payload))
+}
+
+fn properties_bytes(properties: &[KeyValue]) -> usize {
+    properties.len() * PROPERTY_BYTES
+}
+
+/// Decompresses an entry's payload. Returns `None` if it is encrypted, damaged, too large, or compressed in an unknown way.
+pub fn plain_payload(
+    metadata: &MessageMetadata,
+    payload: &Bytes,
+    expansion: &mut Expansion,
+) -> Option<Bytes> {
     if !metadata.encryption_keys.is_empty() {
         return None;
     }
     let compression = CompressionType::try_from(metadata.compression.unwrap_or_default()).ok()?;
-    let plain = inflate(compression, payload, metadata.uncompressed_size())?;
-    batch::decode(plain, count).collect::<Result<_, _>>().ok()
+    inflate_within(compression, payload, metadata.uncompressed_size(), expansion)
+}
+
+/// Passes the messages of a batch to `visit`, one at a time. Returns `None` if the entry is no batch, if it has no
+/// [`plain_payload`], or at the first message that is malformed or exceeds the limit.
+pub fn for_each_message(
+    metadata: &MessageMetadata,
+    payload: &Bytes,
+    expansion: &mut Expansion,
+    mut visit: impl FnMut(SingleMessageMetadata, Bytes),
+) -> Option<()> {
+    let count = u32::try_from(metadata.num_messages_in_batch?).ok()?;
+    expansion.take((count as usize).saturating_mul(MESSAGE_BYTES))?;
+    let plain = plain_payload(metadata, payload, expansion)?;
+    let plain_bytes = plain.len();
+    let mut messages = batch::decode(plain, count);
+    for _ in 0..count {
+        let size =
+            messages.next_metadata_bytes().map(|size| size as usize).filter(|size| *size < plain_bytes)?;
+        expansion.check(size.saturating_mul(DECODED_FACTOR))?;
+        let (single, payload) = messages.next()?.ok()?;
+        expansion.take(size + properties_bytes(&single.properties))?;
+        visit(single, payload);
+    }
+    Some(())
+}
+
+/// Lists the messages of a batch. Returns `None` where [`for_each_message`] does.
+pub fn messages_within(
+    metadata: &MessageMetadata,
+    payload: &Bytes,
+    expansion: &mut Expansion,
+) -> Option<Vec<(SingleMessageMetadata, Bytes)>> {
+    let count = usize::try_from(metadata.num_messages_in_batch?).ok()?;
+    // A message that is sent alone gets a copy of the producer's name.
+    expansion.take(count.saturating_mul(LISTED_BYTES + metadata.producer_name.len()))?;
+    let mut messages = Vec::new();
+    for_each_message(metadata, payload, expansion, |single, payload| messages.push((single, payload)))?;
+    Some(messages)
 }
 
 /// The metadata of a batch's message that is sent by itself, uncompressed.

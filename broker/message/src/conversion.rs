@@ -5,6 +5,7 @@
 //! ```
 //! A conversion gives the same bytes each time. What cannot be converted is one message with a note: nothing is hidden.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -13,11 +14,12 @@ use magnetar_proto::kafka::batch::{self, BatchError, Codec, HEADER_BYTES, Header
 use magnetar_proto::kafka::record::{self, Record};
 use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::entry::{self, Parts};
-use magnetar_proto::pulsar::message::{Summary, decode_base64};
+use magnetar_proto::pulsar::message::{Summary, decode_base64, summarize_entry};
 use prost::Message;
 
-use super::compression::{INFLATED_BYTES_MAX, deflate, deflate_records, inflate, inflate_records};
-use super::contents;
+use super::compression::{deflate, deflate_records, inflate_records};
+use super::contents::{self, MESSAGE_BYTES, PROPERTY_BYTES};
+use super::expansion::Expansion;
 use crate::{Entry, Format};
 
 /// The property `entry.format=kafka`, encoded.
@@ -35,6 +37,85 @@ const NOTE: &str = "magnetar.note";
 
 /// A larger converted batch is compressed: clients take no frame above 5 MiB.
 const PLAIN_BYTES_MAX: usize = 1 << 20;
+
+/// Keys and headers take up to this many times their size as text: replacement characters, base64, and JSON escapes.
+const TEXT_FACTOR: usize = 16;
+
+/// The form in which a reader takes entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Form {
+    /// A Pulsar entry, from its checksum on.
+    Pulsar,
+    /// A Kafka record batch, with one offset for each message.
+    Kafka,
+    /// A Pulsar entry whose payload is not compressed, unless it cannot be decompressed.
+    Uncompressed,
+}
+
+impl Form {
+    /// Returns whether the entry needs no conversion.
+    pub fn fits(self, entry: &Entry) -> bool {
+        match self {
+            Form::Pulsar => entry.format == Format::Pulsar,
+            Form::Kafka => entry.format == Format::Kafka,
+            Form::Uncompressed => {
+                let is_opaque = entry.summary.is_encrypted;
+                entry.format == Format::Pulsar && (entry.summary.compression == 0 || is_opaque)
+            }
+        }
+    }
+
+    /// Converts an entry that does not [fit](Self::fits). Returns `None` exactly if the expansion
+    /// [needs a retry](Expansion::needs_retry).
+    pub fn convert(self, entry: &Entry, expansion: &mut Expansion) -> Option<Bytes> {
+        if expansion.take(entry.bytes.len()).is_none() && expansion.needs_retry() {
+            return None;
+        }
+        if self == Form::Kafka {
+            let records = records_of_entry(entry, expansion);
+            return (!expansion.needs_retry())
+                .then(|| batch::build(&records, entry.summary.num_messages - 1));
+        }
+        let opened = match entry.format {
+            Format::Kafka => Ok(to_pulsar(&entry.bytes, entry.summary.publish_time, expansion)),
+            Format::Pulsar => contents::open_within(&entry.bytes, expansion),
+        };
+        let Ok((mut metadata, mut payload)) = opened else {
+            return (!expansion.needs_retry()).then(|| Bytes::copy_from_slice(&entry.bytes));
+        };
+        if self == Form::Uncompressed
+            && let Some(plain) = contents::plain_payload(&metadata, &payload, expansion)
+            && expansion.take(plain.len()).is_some()
+        {
+            (metadata.compression, payload) = (None, plain);
+        }
+        (!expansion.needs_retry()).then(|| entry::build(&metadata, &payload))
+    }
+
+    /// Returns the entry with the bytes that [`Self::convert`] has made of it.
+    pub fn entry(self, stored: &Entry, converted: Bytes) -> Entry {
+        if self == Form::Kafka {
+            return Entry { format: Format::Kafka, bytes: converted, ..stored.clone() };
+        }
+        let mut summary = Summary::clone(&stored.summary);
+        if let Ok(new) = summarize_entry(&converted) {
+            summary.is_batch = new.is_batch;
+            summary.num_messages = new.num_messages;
+            summary.compression = new.compression;
+            summary.uncompressed_size = new.uncompressed_size;
+        }
+        Entry { format: Format::Pulsar, bytes: converted, summary: summary.into(), ..*stored }
+    }
+
+    /// Returns the entry in this form if that takes so little work that a thread which serves clients may do it.
+    pub fn inline(self, entry: &Entry) -> Option<Cow<'_, Entry>> {
+        if self.fits(entry) {
+            return Some(Cow::Borrowed(entry));
+        }
+        let converted = self.convert(entry, &mut Expansion::new(Expansion::INLINE_BYTES))?;
+        Some(Cow::Owned(self.entry(entry, converted)))
+    }
+}
 
 /// Of a batch that is appended now. Every batch has the same key, so that Key_Shared keeps the order of the keys in them.
 pub fn summary(header: &Header, now_ms: u64) -> Summary {
@@ -72,11 +153,16 @@ pub fn is_kafka(parts: &Parts) -> bool {
 ///
 /// Decompression would dominate the cost of publishing. So a compressed batch is opened only if every record needs a key, or
 /// if the header's latest timestamp is before the first record's, as when a client leaves it unset.
-pub fn check_records(header: &Header, batch: Bytes, needs_keys: bool) -> Result<Bytes, BatchError> {
+pub fn check_records(
+    header: &Header,
+    batch: Bytes,
+    needs_keys: bool,
+    expansion: &mut Expansion,
+) -> Result<Bytes, BatchError> {
     if header.codec != Codec::None && !needs_keys && header.max_timestamp >= header.base_timestamp {
         return Ok(batch);
     }
-    let max_timestamp = inflate_records(header.codec, batch.slice(HEADER_BYTES..))
+    let max_timestamp = inflate_records(header.codec, batch.slice(HEADER_BYTES..), expansion)
         .ok_or(BatchError::Invalid("it cannot be decompressed within 64 MiB"))
         .and_then(|plain| record::verified_max_timestamp(header, &plain, needs_keys));
     match max_timestamp {
@@ -89,7 +175,7 @@ pub fn check_records(header: &Header, batch: Bytes, needs_keys: bool) -> Result<
 /// Returns the metadata and the batch of an entry that keeps only the records at these sorted offset deltas, byte for byte.
 pub fn retain(batch: &Bytes, publish_time: u64, kept: &[u32]) -> Option<Bytes> {
     let header = Header::read_stored(batch).ok()?;
-    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..))?;
+    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..), &mut Expansion::largest())?;
     let thinned = batch::retain(batch, &plain, kept, |records| deflate_records(header.codec, records))?;
     let mut out = BytesMut::new();
     write_batch_metadata(publish_time, header.count, kept, &mut out);
@@ -97,33 +183,14 @@ pub fn retain(batch: &Bytes, publish_time: u64, kept: &[u32]) -> Option<Bytes> {
     Some(out.freeze())
 }
 
-/// Metadata and payload of a batch as Pulsar's.
-pub(super) fn to_pulsar(batch: &Bytes, publish_time: u64) -> (MessageMetadata, Bytes) {
+/// Returns the metadata and the payload of a Kafka batch as a Pulsar entry.
+pub(super) fn to_pulsar(
+    batch: &Bytes,
+    publish_time: u64,
+    expansion: &mut Expansion,
+) -> (MessageMetadata, Bytes) {
     let metadata = MessageMetadata { producer_name: PRODUCER.into(), publish_time, ..Default::default() };
-    let converted = records_of_batch(batch).and_then(|records| {
-        let mut plain = BytesMut::with_capacity(batch.len());
-        let offsets = Header::read_stored(batch).ok()?.count;
-        let mut left = records.iter().peekable();
-        let messages = (0..offsets).map(|delta| match left.next_if(|record| record.offset_delta == delta) {
-            Some(record) => (single(record), record.value.as_deref().unwrap_or_default()),
-            None => (SingleMessageMetadata { compacted_out: Some(true), ..Default::default() }, &[][..]),
-        });
-        let is_compacted = records.len() < offsets as usize;
-        let kept = records.iter().filter(|_| is_compacted).map(|record| record.offset_delta.cast_signed());
-        magnetar_proto::pulsar::batch::encode(messages, &mut plain);
-        let compression =
-            if plain.len() > PLAIN_BYTES_MAX { CompressionType::Zstd } else { CompressionType::None };
-        let metadata = MessageMetadata {
-            num_messages_in_batch: Some(offsets.cast_signed()),
-            compacted_batch_indexes: kept.collect(),
-            compression: Some(compression as i32).filter(|_| compression != CompressionType::None),
-            uncompressed_size: Some(u32::try_from(plain.len()).ok()?),
-            ..metadata.clone()
-        };
-        let payload = deflate(compression, plain.freeze())?;
-        (payload.len() <= magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE).then_some((metadata, payload))
-    });
-    converted.unwrap_or_else(|| {
+    pulsar_batch(batch, metadata.clone(), expansion).unwrap_or_else(|| {
         let note = KeyValue {
             key: NOTE.into(),
             value: "a batch of Kafka's that is damaged or too large to convert".into(),
@@ -132,16 +199,60 @@ pub(super) fn to_pulsar(batch: &Bytes, publish_time: u64) -> (MessageMetadata, B
     })
 }
 
-/// `None`: damaged, or too large in memory.
-fn records_of_batch(batch: &Bytes) -> Option<Vec<Record>> {
-    let (header, mut room) = (Header::read_stored(batch).ok()?, 2 * INFLATED_BYTES_MAX);
-    let within = |record: Result<Record, BatchError>| {
+/// Converts one record at a time. Returns `None` if the batch is damaged or too large.
+fn pulsar_batch(
+    batch: &Bytes,
+    mut metadata: MessageMetadata,
+    expansion: &mut Expansion,
+) -> Option<(MessageMetadata, Bytes)> {
+    let offsets = Header::read_stored(batch).ok()?.count;
+    let is_compacted = batch::record_count(batch) < offsets;
+    let mut plain = BytesMut::new();
+    let mut next = 0;
+    for record in read_records(batch, expansion)? {
         let record = record.ok()?;
-        room = room.checked_sub(size_of::<Record>() + size_of_val(&record.headers[..]))?;
-        Some(record)
+        let value = record.value.as_deref().unwrap_or_default();
+        expansion.check((record.bytes_max() - value.len()) * TEXT_FACTOR)?;
+        let single = single(&record);
+        expansion.take(record.headers.len() * PROPERTY_BYTES + single.encoded_len() + value.len())?;
+        let messages = (next..record.offset_delta).map(|_| compacted_out()).chain([(single, value)]);
+        magnetar_proto::pulsar::batch::encode(messages, &mut plain);
+        if is_compacted {
+            metadata.compacted_batch_indexes.push(record.offset_delta.cast_signed());
+        }
+        next = record.offset_delta + 1;
+    }
+    magnetar_proto::pulsar::batch::encode((next..offsets).map(|_| compacted_out()), &mut plain);
+    metadata.num_messages_in_batch = Some(offsets.cast_signed());
+    metadata.uncompressed_size = Some(u32::try_from(plain.len()).ok()?);
+    metadata.compression = (plain.len() > PLAIN_BYTES_MAX).then_some(CompressionType::Zstd as i32);
+    let payload = deflate(metadata.compression(), plain.freeze())?;
+    (payload.len() <= magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE).then_some((metadata, payload))
+}
+
+/// Returns the message that stands in for a record that compaction has removed.
+fn compacted_out<'a>() -> (SingleMessageMetadata, &'a [u8]) {
+    (SingleMessageMetadata { compacted_out: Some(true), ..Default::default() }, &[])
+}
+
+/// Decompresses a Kafka batch, and counts [`MESSAGE_BYTES`] for each of its offsets.
+fn read_records(
+    batch: &Bytes,
+    expansion: &mut Expansion,
+) -> Option<impl Iterator<Item = Result<Record, BatchError>> + use<>> {
+    let header = Header::read_stored(batch).ok()?;
+    expansion.take(header.count as usize * MESSAGE_BYTES)?;
+    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..), expansion)?;
+    Some(record::read_stored(&header, batch::record_count(batch), plain))
+}
+
+/// Returns `None` if the batch is damaged or too large.
+fn records_of_batch(batch: &Bytes, expansion: &mut Expansion) -> Option<Vec<Record>> {
+    let records = read_records(batch, expansion)?;
+    let counted = |record: Result<Record, BatchError>| {
+        record.ok().filter(|record| expansion.take(record.headers.len() * PROPERTY_BYTES).is_some())
     };
-    let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..))?;
-    record::read_stored(&header, batch::record_count(batch), plain).map(within).collect()
+    records.map(counted).collect()
 }
 
 fn single(record: &Record) -> SingleMessageMetadata {
@@ -183,37 +294,54 @@ fn properties(headers: &[(Bytes, Option<Bytes>)]) -> Vec<KeyValue> {
     headers.iter().map(property).chain(lists).collect()
 }
 
-/// An entry as a batch of Kafka's, which takes an offset for each of its messages.
-pub fn to_kafka(entry: &Entry) -> Bytes {
-    match entry.format {
-        Format::Kafka => entry.bytes.clone(),
-        Format::Pulsar => batch::build(&records_of_entry(entry), entry.summary.num_messages - 1),
-    }
-}
-
-/// The records of an entry of either format. `None`: a damaged batch of Kafka's.
+/// Returns the records of an entry of either format, or `None` for a Kafka batch that is damaged or too large.
 pub fn records(entry: &Entry) -> Option<Vec<Record>> {
     match entry.format {
-        Format::Kafka => records_of_batch(&entry.bytes),
-        Format::Pulsar => Some(records_of_entry(entry)),
+        Format::Kafka => records_of_batch(&entry.bytes, &mut Expansion::largest()),
+        Format::Pulsar => Some(records_of_entry(entry, &mut Expansion::largest())),
     }
 }
 
-fn records_of_entry(entry: &Entry) -> Vec<Record> {
+/// Returns the offset delta and the timestamp of each record that a Kafka consumer gets of the entry. A Kafka batch that cannot
+/// be read counts as one record with the latest time in its header, so that a search does not skip it.
+pub fn timestamps(entry: &Entry, expansion: &mut Expansion) -> Vec<(u32, i64)> {
+    let records = match entry.format {
+        Format::Kafka => records_of_batch(&entry.bytes, expansion),
+        Format::Pulsar if entry.summary.is_batch || entry.summary.marker_type.is_some() => {
+            Some(records_of_entry(entry, expansion))
+        }
+        // The payload of a single message has no time in it, and stays compressed.
+        Format::Pulsar => {
+            let opened = contents::open_within(&entry.bytes, expansion);
+            let event_time = opened.ok().and_then(|(metadata, _)| metadata.event_time);
+            return vec![(0, timestamp(event_time, entry.summary.publish_time.cast_signed().max(-1)))];
+        }
+    };
+    match records {
+        Some(records) => records.iter().map(|record| (record.offset_delta, record.timestamp)).collect(),
+        None => Vec::from_iter(Header::read_stored(&entry.bytes).map(|header| (0, header.max_timestamp))),
+    }
+}
+
+fn timestamp(event_time: Option<u64>, published: i64) -> i64 {
+    event_time.map(u64::cast_signed).filter(|time| *time > 0).unwrap_or(published)
+}
+
+fn records_of_entry(entry: &Entry, expansion: &mut Expansion) -> Vec<Record> {
     let timestamp = entry.summary.publish_time.cast_signed().max(-1);
     let noted = |mut record: Record, note: String| {
         record.headers.push((NOTE.into(), Some(note.into())));
         // The last of the entry's offsets: a consumer that resumes within the entry still gets it.
         vec![Record { offset_delta: entry.summary.num_messages - 1, ..record }]
     };
+    let reason =
+        |expansion: &Expansion| if expansion.is_exceeded() { "too large to convert" } else { "damaged" };
     if entry.summary.marker_type.is_some() {
         return Vec::new();
     }
-    let Ok((metadata, payload)) = contents::open(&entry.bytes) else {
-        return noted(
-            Record { timestamp, value: Some(entry.bytes.clone()), ..Record::default() },
-            "damaged".into(),
-        );
+    let Ok((metadata, payload)) = contents::open_within(&entry.bytes, expansion) else {
+        let stored = Record { timestamp, value: Some(entry.bytes.clone()), ..Record::default() };
+        return noted(stored, reason(expansion).into());
     };
     let whole = |payload| record(0, contents::as_single(&metadata), payload, timestamp);
     if entry.summary.is_encrypted {
@@ -222,17 +350,23 @@ fn records_of_entry(entry: &Entry) -> Vec<Record> {
     if let Some(chunk) = entry.summary.chunk.as_ref().filter(|chunk| chunk.total > 1) {
         return noted(whole(payload), format!("chunk {} of {}", chunk.id.saturating_add(1), chunk.total));
     }
-    let records = match entry.summary.is_batch {
-        true => contents::messages(&metadata, &payload).map(|messages| {
-            let left = (0..).zip(messages).filter(|(_, (single, _))| !single.compacted_out());
-            left.map(|(delta, (single, payload))| record(delta, single, payload, timestamp)).collect()
-        }),
-        false => CompressionType::try_from(entry.summary.compression)
-            .ok()
-            .and_then(|compression| inflate(compression, &payload, metadata.uncompressed_size()))
-            .map(|plain| vec![whole(plain)]),
+    let records = if entry.summary.is_batch {
+        let mut records = Vec::new();
+        let mut delta = 0;
+        let read = contents::for_each_message(&metadata, &payload, expansion, |single, payload| {
+            if !single.compacted_out() {
+                records.push(record(delta, single, payload, timestamp));
+            }
+            delta += 1;
+        });
+        read.map(|()| records)
+    } else {
+        contents::plain_payload(&metadata, &payload, expansion).map(|plain| vec![whole(plain)])
     };
-    records.unwrap_or_else(|| noted(whole(payload), "damaged".into()))
+    // The caller writes the records into a batch.
+    let records =
+        records.filter(|records| expansion.take(records.iter().map(Record::bytes_max).sum()).is_some());
+    records.unwrap_or_else(|| noted(whole(payload), reason(expansion).into()))
 }
 
 fn record(offset_delta: u32, mut single: SingleMessageMetadata, payload: Bytes, published: i64) -> Record {
@@ -252,29 +386,10 @@ fn record(offset_delta: u32, mut single: SingleMessageMetadata, payload: Bytes, 
     let is_key_base64 = single.partition_key_b64_encoded();
     Record {
         offset_delta,
-        timestamp: single.event_time.map(u64::cast_signed).filter(|time| *time > 0).unwrap_or(published),
+        timestamp: timestamp(single.event_time, published),
         value: (!single.null_value()).then_some(payload),
         key: single.ordering_key.or(single.partition_key.map(|key| bytes(key, is_key_base64))),
         headers: single.properties.into_iter().map(header).collect(),
-    }
-}
-
-impl Entry {
-    /// As Pulsar's consumers get it.
-    pub fn for_pulsar(&self) -> std::borrow::Cow<'_, Entry> {
-        if self.format == Format::Pulsar {
-            return std::borrow::Cow::Borrowed(self);
-        }
-        let (metadata, payload) = to_pulsar(&self.bytes, self.summary.publish_time);
-        let (is_batch, num_messages) =
-            (metadata.num_messages_in_batch.is_some(), metadata.num_messages_in_batch().unsigned_abs());
-        let summary = Summary { is_batch, num_messages, ..Summary::clone(&self.summary) }.into();
-        std::borrow::Cow::Owned(Entry {
-            bytes: entry::build(&metadata, &payload),
-            summary,
-            format: Format::Pulsar,
-            ..*self
-        })
     }
 }
 
@@ -291,6 +406,63 @@ mod tests {
     fn of_kafka(batch: Bytes) -> Entry {
         let summary = summary(&Header::read(&batch).unwrap(), 5).into();
         Entry { format: Format::Kafka, ..Entry::new(HERE, batch, summary) }
+    }
+
+    fn converted(entry: &Entry, form: Form) -> Entry {
+        form.entry(entry, form.convert(entry, &mut Expansion::largest()).unwrap())
+    }
+
+    fn zstd_batch(plain: Vec<u8>, count: i32) -> Entry {
+        let metadata = MessageMetadata {
+            num_messages_in_batch: Some(count),
+            compression: Some(CompressionType::Zstd as i32),
+            uncompressed_size: Some(plain.len() as u32),
+            ..Default::default()
+        };
+        let bytes = entry::build(&metadata, &deflate(CompressionType::Zstd, plain.into()).unwrap());
+        Entry::new(HERE, bytes.clone(), summarize_entry(&bytes).unwrap().into())
+    }
+
+    #[test]
+    fn a_batch_that_expands_beyond_the_limit_is_one_record_with_a_note() {
+        let empty = [0, 0, 0, 2, 0x18, 0];
+        let properties = [[0x0a, 0].repeat(2_200_000), vec![0x18, 0]].concat();
+        let properties = [&(properties.len() as u32).to_be_bytes()[..], &properties].concat();
+        for (plain, count) in [(empty.repeat(1_600_000), 1_600_000), (properties, 1)] {
+            let entry = zstd_batch(plain, count);
+            assert_eq!(Form::Kafka.convert(&entry, &mut Expansion::new(Expansion::SMALL_BYTES)), None);
+            let records = records(&entry).unwrap();
+            assert_eq!(records.len(), 1);
+            let expected = Record {
+                offset_delta: count as u32 - 1,
+                value: Some(entry::split(&entry.bytes).unwrap().payload),
+                headers: vec![(NOTE.into(), Some("too large to convert".into()))],
+                ..Record::default()
+            };
+            assert!(records[0] == expected);
+            assert_eq!(converted(&entry, Form::Kafka).bytes, batch::build(&records, count as u32 - 1));
+        }
+    }
+
+    #[test]
+    fn only_small_uncompressed_entries_are_converted_inline() {
+        let sized = |size| {
+            of_kafka(batch::build(&[Record { value: Some(vec![7; size].into()), ..Record::default() }], 0))
+        };
+        assert_eq!(
+            Form::Pulsar.inline(&sized(1_000)).unwrap().bytes,
+            converted(&sized(1_000), Form::Pulsar).bytes
+        );
+        assert!(Form::Pulsar.inline(&sized(10_000)).is_none());
+        assert!(Form::Kafka.inline(&zstd_batch(vec![0, 0, 0, 2, 0x18, 0], 1)).is_none());
+        assert!(matches!(Form::Kafka.inline(&sized(10_000)), Some(Cow::Borrowed(_))));
+    }
+
+    #[test]
+    fn a_search_by_time_sees_a_batch_that_cannot_be_read() {
+        let mut damaged = BytesMut::from(batch::build(&[Record { timestamp: 9, ..Record::default() }], 0));
+        damaged[22] = 1;
+        assert_eq!(timestamps(&of_kafka(damaged.freeze()), &mut Expansion::largest()), [(0, 9)]);
     }
 
     /// Empty, text and binary.
@@ -310,8 +482,8 @@ mod tests {
                 Record { offset_delta, timestamp, key, value, headers }
             }));
             let batch = batch::build(&records, records.len() as u32 - 1);
-            let converted = parse(HERE, of_kafka(batch.clone()).for_pulsar().bytes.clone());
-            prop_assert_eq!(to_kafka(&converted), batch);
+            let of_pulsar = converted(&of_kafka(batch.clone()), Form::Pulsar);
+            prop_assert_eq!(converted(&of_pulsar, Form::Kafka).bytes, batch);
         }
     }
 
@@ -319,7 +491,7 @@ mod tests {
     fn what_cannot_be_converted_is_one_message_with_a_note() {
         let mut damaged = BytesMut::from(batch::build(&[Record::default(), Record::default()], 1));
         damaged[22] = 1;
-        let converted = of_kafka(damaged.clone().freeze()).for_pulsar().into_owned();
+        let converted = converted(&of_kafka(damaged.clone().freeze()), Form::Pulsar);
         let (metadata, payload) = contents::open(&converted.bytes).unwrap();
         assert_eq!(
             (converted.summary.num_messages, &*metadata.properties[0].key, &payload[..]),

@@ -8,7 +8,10 @@ pub mod compression;
 pub mod contents;
 pub mod conversion;
 pub mod entry;
+pub mod expansion;
 pub mod keyed;
 pub mod schemas;
 
+pub use conversion::Form;
 pub use entry::{Entry, Format};
+pub use expansion::Expansion;

@@ -154,6 +154,7 @@ impl Topic {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_read(*done, &cx);
             }
+            Event::Prepared(name) => self.subscriptions.on_prepared(&name),
             Event::Stored(Stored(name)) => self.on_stored(&name).await,
             Event::Looked(looked) => {
                 let (upkeep, mut rooms) = self.rooms();

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use magnetar_broker_message::{Entry, Form};
 use magnetar_proto::ids::Position;
 
 use super::actor::Topic;
 use super::compaction::{self, CompactionStatus};
+use super::converter::Converter;
 use super::delivery::{Backlog, Finder, History, peeked};
 use super::error::TopicError;
 use super::handle::Handle;
@@ -90,18 +92,35 @@ impl Handle {
         self.look(move |topic| topic.subscriptions.history(name.as_deref(), &topic.base)).await
     }
 
+    /// Returns the converter of this topic's entries.
+    pub async fn converter(&self) -> Result<Converter, TopicError> {
+        self.look(|topic| Ok(topic.base.converter().clone())).await
+    }
+
     /// The entry at a position; `None` if there is none.
     pub async fn read(&self, position: Position) -> Result<Option<PeekedEntry>, TopicError> {
-        self.run(move |topic| {
+        Ok(self.read_as(position, Form::Pulsar).await?.map(peeked))
+    }
+
+    /// Like [`Self::read`], in the given form.
+    pub async fn read_as(&self, position: Position, form: Form) -> Result<Option<Entry>, TopicError> {
+        let found = self.run(move |topic| {
             async move {
                 let found = Finder::of(&topic.base)?.read_at_or_after(position).await?;
-                Ok(found
-                    .filter(|entry| entry.position == position && topic.base.is_readable(position))
-                    .map(peeked))
+                Ok(found.filter(|entry| entry.position == position && topic.base.is_readable(position)))
             }
             .boxed()
-        })
-        .await
+        });
+        self.converted(found.await?, form).await
+    }
+
+    async fn converted(&self, entry: Option<Entry>, form: Form) -> Result<Option<Entry>, TopicError> {
+        match entry {
+            Some(entry) if !form.fits(&entry) => {
+                Ok(self.converter().await?.convert_for_request(&[entry], form).await?.pop())
+            }
+            entry => Ok(entry),
+        }
     }
 
     /// The first entry published at or after `unix_ms`; `None` if there is none.
@@ -326,11 +345,16 @@ impl Handle {
 
     /// The n-th entry (from 1) of the backlog; `None` beyond its end.
     pub async fn peek(&self, subscription: &str, n: u64) -> Result<Option<PeekedEntry>, TopicError> {
+        Ok(self.peek_as(subscription, n, Form::Pulsar).await?.map(peeked))
+    }
+
+    /// Like [`Self::peek`], in the given form.
+    pub async fn peek_as(&self, subscription: &str, n: u64, form: Form) -> Result<Option<Entry>, TopicError> {
         let name = subscription.to_owned();
-        self.run(move |topic| {
+        let found = self.run(move |topic| {
             async move { topic.subscriptions.peek(&name, n, &mut topic.base).await }.boxed()
-        })
-        .await
+        });
+        self.converted(found.await?, form).await
     }
 
     /// The backlog as it is now, to be read beside the topic.

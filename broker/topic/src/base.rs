@@ -1,11 +1,13 @@
 //! What all rooms of a topic stand on.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{MlError, Quorums};
 use magnetar_proto::ids::Position;
 
 use super::compaction::Compaction;
+use super::converter::Converter;
 use super::delivery::{Entries, Source, TailCache};
 use super::error::TopicError;
 use super::event::Events;
@@ -30,6 +32,8 @@ pub(super) struct Base {
     pub(super) index: Option<Box<Index>>,
     /// The newest entries.
     pub(super) cache: TailCache,
+    /// Created on first use; see [`Self::converter`].
+    pub(super) converter: OnceLock<Converter>,
     /// When entries were stored.
     pub(super) ages: Ages,
     /// For the tasks beside this one.
@@ -64,6 +68,10 @@ impl Base {
 
     pub(super) fn now_ms(&self) -> u64 {
         self.env.environment.clock.unix_ms()
+    }
+
+    pub(super) fn converter(&self) -> &Converter {
+        self.converter.get_or_init(|| self.env.read_budget.converters().for_topic(&self.name))
     }
 
     /// Clients that read by index.

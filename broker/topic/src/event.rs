@@ -7,10 +7,11 @@ use tokio::sync::mpsc;
 
 use super::compaction;
 use super::delivery::ReadDone;
+use super::request::Name;
 use super::subscription::{DeadLetter, Stored};
 use super::upkeep::{Looked, Reviewed};
 
-/// Bounded by what may be under way: two reads and one cursor write per subscription, one look at the oldest entry, one review, two steps
+/// Bounded by what may be under way: two reads, one preparation and one cursor write per subscription, one look at the oldest entry, one review, two steps
 /// of a compaction, a hundred dead letters per subscription.
 pub(super) enum Event {
     Read(Box<ReadDone>),
@@ -19,6 +20,8 @@ pub(super) enum Event {
     Reviewed(Box<Reviewed>),
     Compaction(Box<compaction::Event>),
     Departed(Box<DeadLetter>),
+    /// The job that prepares entries for this subscription has finished.
+    Prepared(Name),
 }
 
 const _: () = assert!(size_of::<Event>() <= 24);

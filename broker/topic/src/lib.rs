@@ -15,6 +15,7 @@ mod client;
 mod closing;
 mod compaction;
 pub mod compat;
+mod converter;
 mod cut_off;
 mod delivery;
 mod departed;
@@ -54,6 +55,7 @@ pub use client::{
 pub use compaction::{
     CURSOR as COMPACTION_CURSOR, CompactionState, CompactionStatus, Summary as CompactionSummary,
 };
+pub use converter::Converter;
 pub use delivery::{Backlog, History, TailBudget};
 pub use departed::Departed;
 pub use error::{Holder, TopicError};
@@ -75,6 +77,7 @@ pub use stats::{
 };
 pub use subscription::{
     AckWaiter, ConsumerUsage, Returned, StoreElsewhere, check_subscription_name, dead_letter_notes, returned,
+    returned_within,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;
@@ -84,9 +87,20 @@ pub use why::Why;
 /// The cursor that holds what is known of producers' sequence ids.
 pub const DEDUPLICATION_CURSOR: &str = publishing::DEDUPLICATION_CURSOR;
 
-/// Whether the entry filter would keep an entry from a subscription with these properties.
-pub fn is_filtered(properties: &std::collections::BTreeMap<String, String>, entry: &PeekedEntry) -> bool {
-    subscription::filters(properties) && subscription::rejects(properties, &entry.headers_and_payload)
+/// Returns whether the entry filter would keep an entry from a subscription with these properties.
+pub async fn is_filtered(
+    converter: &Converter,
+    properties: &std::sync::Arc<std::collections::BTreeMap<String, String>>,
+    entry: &PeekedEntry,
+) -> Result<bool, TopicError> {
+    if !subscription::filters(properties) {
+        return Ok(false);
+    }
+    let properties = std::sync::Arc::clone(properties);
+    let rejects = move |bytes: &bytes::Bytes, expansion: &mut magnetar_broker_message::Expansion| {
+        subscription::rejects(&properties, bytes, expansion)
+    };
+    converter.run(entry.headers_and_payload.clone(), rejects).await
 }
 
 /// Whether a cursor of this name is the broker's own, and no subscription.

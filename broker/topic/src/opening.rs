@@ -140,6 +140,7 @@ pub async fn open_if(
         cut_off: None,
         log,
         index: None,
+        converter: std::sync::OnceLock::new(),
         ages: Ages::default(),
         events,
         // An owner before may have come to no end.

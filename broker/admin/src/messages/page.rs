@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use bytes::Bytes;
 use futures::future::{OptionFuture, join};
+use magnetar_broker_message::Entry;
 use magnetar_broker_topic::History;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
 
 use super::{Browser, Wanted};
 use crate::browse::{Id, Page, Query, Search};
@@ -49,12 +48,13 @@ impl Browser {
         let first = beginning(&history, query, end, clock.unix_ms()).await?;
         let (mut search, deadline) = (Search::new(query.clone(), first, end), clock.now() + PAGE_TIME);
         let mut entries = history.read(first.position, search.room().min(FIRST_READ_BYTES)).await?;
-        while let Some(&(last, _)) = entries.last() {
+        while let Some(last) = entries.last().map(|entry| entry.position) {
             let next = history.ledgers().next_valid(last);
             // Only once the first entries have not filled the page are the next ones read meanwhile.
             let ahead =
                 OptionFuture::from((search.page.next != first).then(|| history.read(next, usize::MAX)));
-            let (searched, ahead) = join(self.search(search, topic, &history, entries.into()), ahead).await;
+            let (searched, ahead) =
+                join(self.search(search, topic, &history, &entries, deadline), ahead).await;
             search = searched?;
             if search.is_full() || clock.now() >= deadline {
                 return Ok(Page {
@@ -70,20 +70,39 @@ impl Browser {
         Ok(search.page)
     }
 
+    /// Searches the entries until the page is full or its time is up.
     async fn search(
         &self,
         mut search: Search,
         topic: &TopicName,
         history: &Arc<History>,
-        entries: Arc<[(Position, Bytes)]>,
+        mut entries: &[Entry],
+        deadline: Duration,
+    ) -> AdminResult<Search> {
+        loop {
+            let converted = history.convert(entries).await?;
+            entries = &entries[converted.len()..];
+            search = self.search_converted(search, topic, history, converted.into()).await?;
+            if entries.is_empty() || search.is_full() || self.service.clock.now() >= deadline {
+                return Ok(search);
+            }
+        }
+    }
+
+    async fn search_converted(
+        &self,
+        mut search: Search,
+        topic: &TopicName,
+        history: &Arc<History>,
+        entries: Arc<[Entry]>,
     ) -> AdminResult<Search> {
         loop {
             let (history, entries) = (Arc::clone(history), Arc::clone(&entries));
             let look = move || {
                 (
-                    entries
-                        .iter()
-                        .try_for_each(|(at, stored)| search.look(*at, stored, history.acknowledged(*at))),
+                    entries.iter().try_for_each(|entry| {
+                        search.look(entry.position, &entry.bytes, history.acknowledged(entry.position))
+                    }),
                     search,
                 )
             };

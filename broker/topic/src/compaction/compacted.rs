@@ -7,7 +7,6 @@ use bytes::Bytes;
 use magnetar_broker_message::entry::parse;
 use magnetar_ledger::{Client, LedgerError, Reader};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::MessageMetadata;
 use magnetar_proto::pulsar::entry::split;
 use magnetar_proto::pulsar::stamp::Stamp;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,6 +18,9 @@ use crate::error::TopicError;
 
 /// Where the latest reads ended: a reader that goes on from there needs no search. As many as there are readers, usually.
 const ENDS_MAX: usize = 64;
+
+/// A batch that claims more messages and lists compacted ones has that list from its producer. Its bit set could take 256 MiB.
+const THINNED_MESSAGES_MAX: usize = 1 << 24;
 
 /// What stands for everything in the topic up to its horizon. Cheap to clone.
 #[derive(Clone)]
@@ -310,7 +312,9 @@ fn last_index(headers_and_payload: &Bytes) -> i32 {
 /// those built on it take what is gone for empty messages, unless the bits tell them to pass it over.
 pub(crate) fn left_of(headers_and_payload: &Bytes) -> Option<Vec<u64>> {
     let metadata = batch(headers_and_payload).filter(|found| !found.compacted_batch_indexes.is_empty())?;
-    let count = usize::try_from(metadata.num_messages_in_batch()).ok()?;
+    let count = usize::try_from(metadata.num_messages_in_batch())
+        .ok()
+        .filter(|count| *count <= THINNED_MESSAGES_MAX)?;
     let mut left = vec![0; count.div_ceil(64)];
     for index in metadata.compacted_batch_indexes {
         let index = usize::try_from(index).ok()?;
@@ -319,8 +323,17 @@ pub(crate) fn left_of(headers_and_payload: &Bytes) -> Option<Vec<u64>> {
     Some(left)
 }
 
-fn batch(headers_and_payload: &Bytes) -> Option<MessageMetadata> {
+/// The two fields of `MessageMetadata` that describe a thinned batch. Decoding the others could take fifty times their size.
+#[derive(Message)]
+struct BatchMetadata {
+    #[prost(int32, optional, tag = "11")]
+    num_messages_in_batch: Option<i32>,
+    #[prost(int32, repeated, packed = "false", tag = "31")]
+    compacted_batch_indexes: Vec<i32>,
+}
+
+fn batch(headers_and_payload: &Bytes) -> Option<BatchMetadata> {
     let parts = split(headers_and_payload).ok()?;
-    let metadata = MessageMetadata::decode(parts.metadata).ok()?;
+    let metadata = BatchMetadata::decode(parts.metadata).ok()?;
     metadata.num_messages_in_batch.is_some().then_some(metadata)
 }

@@ -1,8 +1,9 @@
 //! What compaction sees of an entry.
 
 use bytes::{Bytes, BytesMut};
+use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::deflate;
-use magnetar_broker_message::contents::{messages, open};
+use magnetar_broker_message::contents::{messages_within, open_within};
 use magnetar_broker_message::conversion;
 use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::{batch, entry};
@@ -13,7 +14,7 @@ pub(super) enum Content {
     Marker,
     Single(Single),
     Batch(Batch),
-    /// It cannot be looked into: an encrypted batch, or one that is damaged.
+    /// It cannot be looked into: a batch that is encrypted, damaged or too large.
     Opaque,
 }
 
@@ -61,8 +62,8 @@ impl InBatch {
 }
 
 /// Looks at what follows the broker's metadata in an entry.
-pub(super) fn look(headers_and_payload: &Bytes) -> Content {
-    let Ok((metadata, payload)) = open(headers_and_payload) else { return Content::Opaque };
+pub(super) fn look(headers_and_payload: &Bytes, expansion: &mut Expansion) -> Content {
+    let Ok((metadata, payload)) = open_within(headers_and_payload, expansion) else { return Content::Opaque };
     if metadata.marker_type.is_some() {
         return Content::Marker;
     }
@@ -78,7 +79,7 @@ pub(super) fn look(headers_and_payload: &Bytes) -> Content {
     }
     let kafka =
         entry::split(headers_and_payload).ok().filter(conversion::is_kafka).map(|parts| parts.payload);
-    opened(metadata, &payload, kafka).map_or(Content::Opaque, Content::Batch)
+    opened(metadata, &payload, kafka, expansion).map_or(Content::Opaque, Content::Batch)
 }
 
 impl Content {
@@ -112,8 +113,13 @@ fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
 }
 
 /// `None` for a batch that cannot be looked into.
-fn opened(metadata: MessageMetadata, payload: &Bytes, kafka: Option<Bytes>) -> Option<Batch> {
-    let messages = messages(&metadata, payload)?;
+fn opened(
+    metadata: MessageMetadata,
+    payload: &Bytes,
+    kafka: Option<Bytes>,
+    expansion: &mut Expansion,
+) -> Option<Batch> {
+    let messages = messages_within(&metadata, payload, expansion)?;
     let is_kafka = metadata.producer_name == conversion::PRODUCER;
     let in_batch = |(mut metadata, payload): (SingleMessageMetadata, Bytes)| {
         let binary =

@@ -1,13 +1,13 @@
 //! One compaction: reads the topic twice and writes what stays. Runs beside the topic's task and tells it how far it is.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{MlError, MlReader};
-use magnetar_broker_message::conversion;
-use magnetar_broker_message::entry::parse;
+use magnetar_broker_message::Expansion;
 use magnetar_common::clock::SharedClock;
 use magnetar_ledger::{Client, LedgerError, LedgerOptions, Writer};
 use magnetar_proto::ids::{LedgerId, Position};
@@ -18,9 +18,11 @@ use super::compacted::Compacted;
 use super::content::look;
 use super::entry::{self, Stored};
 use super::input::Input;
-use super::newest::{Kept, Newest, TooManyKeys};
+use super::newest::{Newest, TooManyKeys};
 use super::options::is_of_same_topic;
 use super::summary::Summary;
+use super::thinning::Thinning;
+use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::event::Events;
 use crate::index::Locator;
@@ -68,6 +70,8 @@ pub(super) enum JobError {
     Keys(#[from] TooManyKeys),
     #[error("find the index of an entry: {0}")]
     Index(#[from] TopicError),
+    #[error("decompress entries: {0}")]
+    Worker(TopicError),
     #[error("an entry at {0} is damaged: {1}")]
     Entry(Position, EntryError),
     #[error("the topic ends at {0:?}, before {1}")]
@@ -83,6 +87,8 @@ pub(super) struct Job {
     pub(super) client: Client,
     pub(super) clock: SharedClock,
     pub(super) topic: MlReader,
+    /// Decompresses the entries, in the turn of the topic's tenant.
+    pub(super) converter: Converter,
     pub(super) former: Option<Compacted>,
     /// The first position after what `former` stands for.
     pub(super) from: Position,
@@ -140,7 +146,7 @@ impl Job {
         for leftover in &self.leftovers {
             delete(&self.client, *leftover, &self.options).await?;
         }
-        let newest = self.find_newest().await?;
+        let newest = Arc::new(self.find_newest().await?);
         let ledger = self.client.new_id().await?;
         match self.fill(ledger, &newest).await {
             Ok((removed, summary)) => {
@@ -156,7 +162,7 @@ impl Job {
 
     /// The ledger is recorded before it is made, so that no crash leaves one that is listed nowhere; and again after, so that an
     /// owner that was replaced in between learns of it while the ledger can still be given up.
-    async fn fill(&self, ledger: LedgerId, newest: &Newest) -> Result<(u64, Summary), JobError> {
+    async fn fill(&self, ledger: LedgerId, newest: &Arc<Newest>) -> Result<(u64, Summary), JobError> {
         self.record(ledger).await?;
         let created = self.client.create_as(ledger, self.options.clone()).await?;
         let mut writer = created.ok_or(JobError::IdTaken(ledger))?;
@@ -177,10 +183,17 @@ impl Job {
         newest.keeps_last = self.locator.is_some();
         let mut input = Input::new(self);
         while let Some(entries) = input.next().await? {
-            for stored in entries {
-                newest.keeps_tombstones =
-                    self.keeps_tombstones_of(stored.compacted_ms.unwrap_or(self.now_ms));
-                newest.see(stored.position, &look(&stored.bytes))?;
+            let mut entries = VecDeque::from(entries);
+            while !entries.is_empty() {
+                let open = |stored: &Stored, expansion: &mut Expansion| look(&stored.bytes, expansion);
+                for (stored, content) in
+                    self.converter.run_some(&mut entries, open).await.map_err(JobError::Worker)?
+                {
+                    newest.keeps_tombstones =
+                        self.keeps_tombstones_of(stored.compacted_ms.unwrap_or(self.now_ms));
+                    newest.see(stored.position, &content)?;
+                    tokio::task::consume_budget().await;
+                }
             }
         }
         Ok(newest)
@@ -191,32 +204,31 @@ impl Job {
     }
 
     /// Returns how many messages were left out, and the summary of what was written.
-    async fn write(&self, newest: &Newest, writer: &mut Writer) -> Result<(u64, Summary), JobError> {
+    async fn write(&self, newest: &Arc<Newest>, writer: &mut Writer) -> Result<(u64, Summary), JobError> {
         let (mut removed, mut time_max_ms, mut tombstone_ms) = (0, 0, None);
         // Readers get the ledger only when it is written, which is where the time of its new tombstones begins.
         let written_ms = self.clock.unix_ms();
         let mut input = Input::new(self);
+        let rule = Thinning {
+            newest: Arc::clone(newest),
+            needs_tombstones: self.tombstones_ms > 0,
+            needs_times: self.locator.is_some(),
+        };
+        let thin = move |stored: &Stored, expansion: &mut Expansion| rule.apply(stored, expansion);
         while let Some(entries) = input.next().await? {
-            for Stored { position, bytes, compacted_ms } in entries {
-                let content = look(&bytes);
-                let had_tombstone = content.has_tombstone();
-                let (kept, gone) = newest.keep(position, content);
-                removed += gone;
-                let bytes = match kept {
-                    Kept::Nothing => continue,
-                    Kept::Whole => bytes,
-                    Kept::Part(part) => [entry::stamp_of(&bytes), &part].concat().into(),
-                };
-                let is_dated = self.tombstones_ms > 0 && had_tombstone && look(&bytes).has_tombstone();
-                let compacted_ms = is_dated.then(|| compacted_ms.unwrap_or(written_ms));
-                let waiting = compacted_ms.filter(|time| self.keeps_tombstones_of(*time));
-                tombstone_ms = waiting.into_iter().chain(tombstone_ms).min();
-                if self.locator.is_some() {
-                    let records = conversion::records(&parse(position, bytes.clone())).unwrap_or_default();
-                    time_max_ms = records.iter().map(|record| record.timestamp).fold(time_max_ms, i64::max);
+            let mut entries = VecDeque::from(entries);
+            while !entries.is_empty() {
+                let thinned = self.converter.run_some(&mut entries, thin.clone()).await;
+                for (Stored { position, compacted_ms, .. }, thinned) in thinned.map_err(JobError::Worker)? {
+                    removed += thinned.removed;
+                    let Some(bytes) = thinned.bytes else { continue };
+                    let compacted_ms = thinned.has_tombstone.then(|| compacted_ms.unwrap_or(written_ms));
+                    let waiting = compacted_ms.filter(|time| self.keeps_tombstones_of(*time));
+                    tombstone_ms = waiting.into_iter().chain(tombstone_ms).min();
+                    time_max_ms = thinned.time_max_ms.max(time_max_ms);
+                    let stored = Stored { position, bytes, compacted_ms };
+                    append(writer, entry::encode(&stored, self.partition)).await?;
                 }
-                append(writer, entry::encode(&Stored { position, bytes, compacted_ms }, self.partition))
-                    .await?;
             }
         }
         while writer.last_add_confirmed() < writer.last_add_pushed() {

@@ -217,6 +217,7 @@ impl Topic {
             client: env.managed_ledgers.ledgers,
             clock: env.environment.clock,
             topic: ml.reader(),
+            converter: self.base.converter().clone(),
             expired: former.as_ref().and_then(Compacted::expired),
             former,
             from: if new.is_some() { from } else { after(to) },

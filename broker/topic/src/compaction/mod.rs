@@ -26,6 +26,7 @@ mod newest;
 mod options;
 mod state;
 mod summary;
+mod thinning;
 
 pub(crate) use compacted::{Compacted, CompactedExpiry, left_of};
 pub(crate) use job::Event;

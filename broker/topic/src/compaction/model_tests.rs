@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
+use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::{deflate, inflate};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::{CompressionType, EncryptionKeys, MessageMetadata, SingleMessageMetadata};
@@ -99,8 +100,13 @@ fn log_of(entries: &[Entry], first: u64) -> Log {
 
 fn compact(log: &Log) -> Log {
     let mut newest = Newest::new(1 << 20);
-    log.iter().for_each(|(position, bytes)| newest.see(*position, &look(bytes)).unwrap());
-    let keep = |(position, bytes): &(Position, Bytes)| match newest.keep(*position, look(bytes)).0 {
+    log.iter().for_each(|(position, bytes)| {
+        newest.see(*position, &look(bytes, &mut Expansion::largest())).unwrap()
+    });
+    let keep = |(position, bytes): &(Position, Bytes)| match newest
+        .keep(*position, look(bytes, &mut Expansion::largest()))
+        .0
+    {
         Kept::Nothing => None,
         Kept::Whole => Some((*position, bytes.clone())),
         Kept::Part(part) => Some((*position, part)),
@@ -233,7 +239,8 @@ fn more_keys_than_fit_are_refused_with_their_number() {
     let mut newest = Newest::new(1_000);
     let see = |newest: &mut Newest, n: u8| {
         let bytes = encode(&Entry::Single(Message { key: Some(n), value: Some(1) }));
-        newest.see(Position::new(LedgerId(1), EntryId(u64::from(n))), &look(&bytes))
+        newest
+            .see(Position::new(LedgerId(1), EntryId(u64::from(n))), &look(&bytes, &mut Expansion::largest()))
     };
     let refused = (0..=255).find_map(|n| see(&mut newest, n).err()).expect("too many");
     assert_eq!(refused, TooManyKeys { keys: 9, bytes_max: 1_000 });

@@ -3,9 +3,11 @@
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_broker_message::Entry;
+use magnetar_broker_message::Form;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::Position;
 
+use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::request::PeekedEntry;
 
@@ -24,6 +26,9 @@ pub struct Backlog {
     readable_up_to: Option<Position>,
     next: Position,
     passed: usize,
+    converter: Converter,
+    /// Entries before `next` that have been read and not yet converted.
+    unconverted: Vec<Entry>,
 }
 
 impl Backlog {
@@ -32,14 +37,25 @@ impl Backlog {
         cursor: Cursor,
         ledgers: LedgerList,
         readable_up_to: Option<Position>,
+        converter: Converter,
     ) -> Self {
         let next = ledgers.next_after(cursor.mark_delete());
-        Backlog { reader, cursor, ledgers, readable_up_to, next, passed: 0 }
+        Backlog {
+            reader,
+            cursor,
+            ledgers,
+            readable_up_to,
+            next,
+            passed: 0,
+            converter,
+            unconverted: Vec::new(),
+        }
     }
 
     /// Goes on at this entry, if it is not before.
     pub fn skip_to(&mut self, first: Position) {
         self.next = self.next.max(first);
+        self.unconverted.retain(|entry| entry.position >= first);
     }
 
     /// Whether it was left because too many entries are acknowledged in the midst of it.
@@ -49,6 +65,15 @@ impl Backlog {
 
     /// Some of the next entries, in order; none at the end, or where it was left.
     pub async fn next(&mut self) -> Result<Vec<PeekedEntry>, TopicError> {
+        if self.unconverted.is_empty() {
+            self.unconverted = self.read().await?;
+        }
+        let converted = self.converter.convert_for_request(&self.unconverted, Form::Pulsar).await?;
+        self.unconverted.drain(..converted.len());
+        Ok(converted.into_iter().map(peeked).collect())
+    }
+
+    async fn read(&mut self) -> Result<Vec<Entry>, TopicError> {
         let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         loop {
             while self.next <= last && self.cursor.is_acked(self.next) && self.passed < PASSED_MAX {
@@ -66,8 +91,7 @@ impl Backlog {
             let Some((end, _)) = read.last() else { return Ok(Vec::new()) };
             self.next = self.ledgers.next_valid(*end);
             let unacked = read.into_iter().filter(|(position, _)| !self.cursor.is_acked(*position));
-            let found: Vec<PeekedEntry> =
-                unacked.map(|(position, bytes)| peeked(parse(position, bytes))).collect();
+            let found: Vec<Entry> = unacked.map(|(position, bytes)| parse(position, bytes)).collect();
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -75,6 +99,7 @@ impl Backlog {
     }
 }
 
+/// The entry must be in Pulsar's format.
 pub(crate) fn peeked(entry: Entry) -> PeekedEntry {
-    PeekedEntry { position: entry.position, headers_and_payload: entry.for_pulsar().bytes.clone() }
+    PeekedEntry { position: entry.position, headers_and_payload: entry.bytes }
 }

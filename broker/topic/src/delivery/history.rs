@@ -4,14 +4,20 @@ use bytes::Bytes;
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete, MlReader};
 use magnetar_broker_message::Entry;
+use magnetar_broker_message::Form;
+use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::Position;
 
 use super::Finder;
+use crate::converter::Converter;
 use crate::error::TopicError;
 
 /// Read at a time. Their checksums are verified on a thread that serves messages.
 const READ_BYTES: usize = 512 << 10;
 const READ_ENTRIES: usize = 4_000;
+
+/// A search decompresses smaller entries itself. A larger one may span many pages, which then share its decompression.
+const SHARED_BYTES_MIN: u32 = 1 << 20;
 
 pub struct History {
     reader: MlReader,
@@ -19,6 +25,7 @@ pub struct History {
     readable_up_to: Option<Position>,
     /// Of the subscription whose backlog alone is of interest.
     cursor: Option<Cursor>,
+    converter: Converter,
 }
 
 impl History {
@@ -27,8 +34,9 @@ impl History {
         ledgers: LedgerList,
         readable_up_to: Option<Position>,
         cursor: Option<Cursor>,
+        converter: Converter,
     ) -> Self {
-        History { reader, ledgers, readable_up_to, cursor }
+        History { reader, ledgers, readable_up_to, cursor, converter }
     }
 
     pub fn ledgers(&self) -> &LedgerList {
@@ -64,11 +72,23 @@ impl History {
         }
     }
 
-    /// Some entries from a position on, as they are stored; none at the end. Cancel-safe.
-    pub async fn read(&self, from: Position, bytes_max: usize) -> Result<Vec<(Position, Bytes)>, TopicError> {
+    /// Returns some entries from a position on, or none at the end. A damaged one has the bytes that are stored. Cancel-safe.
+    pub async fn read(&self, from: Position, bytes_max: usize) -> Result<Vec<Entry>, TopicError> {
         let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         let read = self.reader.read(from, READ_ENTRIES, bytes_max.min(READ_BYTES), last).await;
-        read.map_err(|error| TopicError::Persistence(error.to_string()))
+        let entry = |(position, stored): (Position, Bytes)| match parse(position, stored.clone()) {
+            damaged if damaged.bytes.is_empty() => Entry { bytes: stored, ..damaged },
+            entry => entry,
+        };
+        Ok(read.map_err(|error| TopicError::Persistence(error.to_string()))?.into_iter().map(entry).collect())
+    }
+
+    /// Returns the first few of the entries in Pulsar's format, at least one.
+    pub async fn convert(&self, entries: &[Entry]) -> Result<Vec<Entry>, TopicError> {
+        let has_large = entries.iter().any(|entry| entry.summary.uncompressed_size >= SHARED_BYTES_MIN);
+        self.converter
+            .convert_for_request(entries, if has_large { Form::Uncompressed } else { Form::Pulsar })
+            .await
     }
 
     pub async fn entry(&self, position: Position) -> Result<Option<Entry>, TopicError> {

@@ -226,6 +226,15 @@ impl Reads {
         });
     }
 
+    /// Returns the entries that were read together with the one at `position` and follow it.
+    pub(crate) fn behind(&self, position: Position) -> impl Iterator<Item = &Entry> {
+        let is_replayed = self.replay.contains_key(&position);
+        let is_ahead = !is_replayed && self.ahead.front().is_some_and(|entry| entry.position == position);
+        let replayed = self.replay.range(after(position)..).map(|(_, entry)| entry);
+        let ahead = self.ahead.iter().skip(1).take_while(move |_| is_ahead);
+        replayed.take_while(move |_| is_replayed).chain(ahead)
+    }
+
     /// An entry read for replay.
     pub(crate) fn replayed(&mut self, position: Position) -> Option<&Entry> {
         self.replay.get(&position)

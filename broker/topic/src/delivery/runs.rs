@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use magnetar_broker_message::Entry;
+use magnetar_broker_message::Form;
 use magnetar_proto::ids::{EntryId, Position};
 
 use super::tail_cache::{TailBudget, TailCache};
@@ -69,12 +70,13 @@ pub(crate) struct Piece {
 
 impl Run {
     /// From the wanted entry on, up to the one that brings the messages to `messages_max`; `None` if it is not in the cache, too
-    /// old, or a marker.
+    /// old, or a marker. An entry that needs the converter ends the run too, because a kept run would keep it charged.
     fn make(wanted: &Wanted, messages_max: u64, cache: &TailCache, client: &dyn TakesRuns) -> Option<Run> {
         let (mut room, mut messages) = (RUN_BYTES, 0);
         let entries = cache.run_from(wanted.from).map_while(|entry| {
             let is_plain = entry.summary.marker_type.is_none() && entry.time_ms() >= wanted.expired_before_ms;
-            let entry = (is_plain && room > 0 && messages < messages_max).then(|| entry.for_pulsar())?;
+            let entry =
+                (is_plain && room > 0 && messages < messages_max).then(|| Form::Pulsar.inline(entry))??;
             room = room.saturating_sub(HEADER_BYTES + entry.bytes.len());
             messages += u64::from(entry.summary.num_messages);
             Some(entry)

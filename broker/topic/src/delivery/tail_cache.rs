@@ -1,12 +1,14 @@
 //! The last entries of a topic, so that consumers which keep up never cause a read from bookies.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_message::Entry;
 use magnetar_proto::ids::Position;
+
+use crate::converter::Converters;
 
 /// A small entry is kept as a part of its read buffer only if as many neighbours before it are kept as well.
 const NEIGHBOURS: u32 = 8;
@@ -31,12 +33,19 @@ const SHARE_BYTES: usize = 64 * 1024;
 pub struct TailBudget {
     used: AtomicUsize,
     max: usize,
+    converters: OnceLock<Converters>,
 }
 
 impl TailBudget {
     /// Of `max` bytes.
     pub fn new(max: usize) -> Self {
-        TailBudget { used: AtomicUsize::new(0), max }
+        TailBudget { used: AtomicUsize::new(0), max, converters: OnceLock::new() }
+    }
+
+    /// Returns the converters of the topics that share this budget for their reads. Converted entries are counted separately, and
+    /// one tenant's share of them is half of this budget.
+    pub(crate) fn converters(&self) -> &Converters {
+        self.converters.get_or_init(|| Converters::new(self.max / 2))
     }
 
     pub(super) fn is_exceeded(&self) -> bool {

@@ -14,6 +14,7 @@ use super::stretch::{Point, READ_ENTRIES, Stretch};
 use super::{Bounds, Index, START_PROPERTY};
 use crate::actor::Topic;
 use crate::compaction::Compacted;
+use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::handle::Handle;
 
@@ -23,6 +24,8 @@ pub struct IndexReader {
     bounds: watch::Receiver<Bounds>,
     /// The entries that were read last and what follows them: who goes on from there needs no search.
     recent: Vec<Point>,
+    /// Fetched from the topic on first use.
+    converter: Option<Converter>,
     _place: Arc<()>,
 }
 
@@ -74,7 +77,13 @@ impl Handle {
             topic.upkeep.note_use();
             Ok(Arc::clone(&topic.index()?.readers))
         });
-        Ok(IndexReader { topic: self.clone(), bounds, recent: Vec::new(), _place: place.await? })
+        Ok(IndexReader {
+            topic: self.clone(),
+            bounds,
+            recent: Vec::new(),
+            converter: None,
+            _place: place.await?,
+        })
     }
 
     /// Moves the start to an index, durably, and lets go of the ledgers before it that no subscription needs.
@@ -104,6 +113,20 @@ impl IndexReader {
     /// From an index within the bounds on, for a consumer: it counts as delivered, and against the dispatch rate. Cancel-safe.
     pub async fn read(&mut self, from: u64, bytes_max: usize) -> Result<Read, TopicError> {
         self.read_as(from, bytes_max, true).await
+    }
+
+    /// Counts the bytes by which conversion has enlarged delivered entries against the dispatch rate.
+    pub async fn count_expansion(&self, bytes: usize) -> Result<(), TopicError> {
+        self.topic.look(move |topic| topic.delivered((0, bytes))).await
+    }
+
+    /// Returns the converter of the topic's entries. Cancel-safe.
+    pub async fn converter(&mut self) -> Result<&Converter, TopicError> {
+        let converter = match self.converter.take() {
+            Some(converter) => converter,
+            None => self.topic.converter().await?,
+        };
+        Ok(self.converter.insert(converter))
     }
 
     pub(super) async fn read_as(

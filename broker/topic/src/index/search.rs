@@ -3,6 +3,7 @@
 //! Ledgers, stamps and the compacted ledger each note the latest time in them. These notes only say where to start reading; the
 //! answer always comes from the records.
 
+use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 
 use magnetar_broker_log::managed_ledger::Indexes;
@@ -102,16 +103,16 @@ impl IndexReader {
         let (mut from, mut bytes_max) = (range.start, FIRST_READ_BYTES);
         while from < range.end {
             let Read::Entries(entries) = self.read_as(from, bytes_max, false).await? else { break };
-            for entry in entries {
-                let records = conversion::records(&entry).unwrap_or_default();
-                let times = records
-                    .iter()
-                    .map(|record| (entry.index + u64::from(record.offset_delta), record.timestamp));
-                if times.filter(|(index, _)| *index >= range.start).try_for_each(&mut visit).is_break() {
-                    return Ok(());
+            let mut entries = VecDeque::from(entries);
+            while !entries.is_empty() {
+                let converter = self.converter().await?;
+                for (entry, times) in converter.run_some(&mut entries, conversion::timestamps).await? {
+                    let times = times.into_iter().map(|(delta, time)| (entry.index + u64::from(delta), time));
+                    if times.filter(|(index, _)| *index >= range.start).try_for_each(&mut visit).is_break() {
+                        return Ok(());
+                    }
+                    from = entry.end_index();
                 }
-                from = entry.end_index();
-                tokio::task::consume_budget().await;
             }
             bytes_max = READ_BYTES;
         }

@@ -4,10 +4,10 @@
 //! know who sent an entry. An entry whose metadata does not describe its sender is therefore stored with a flag that exempts it.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_broker_message::compression::inflate;
+use magnetar_broker_message::Expansion;
+use magnetar_broker_message::contents::{for_each_message, open_within};
 use magnetar_proto::checksum::crc32c;
-use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata};
-use magnetar_proto::pulsar::batch;
+use magnetar_proto::pulsar::api::KeyValue;
 use magnetar_proto::pulsar::entry::{self, MAGIC_CHECKSUM};
 use magnetar_proto::pulsar::message::Summary;
 use prost::Message;
@@ -18,8 +18,8 @@ const REPLICATOR_PREFIX: &str = "pulsar.repl.";
 /// A replicator appends this property, with the value `ledger:entry`, to each entry that it sends.
 const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 
-/// Larger metadata of a message in a batch is not decoded, since it can take twenty times its size in memory.
-const MESSAGE_METADATA_BYTES_MAX: u32 = 1 << 20;
+/// A replicator's larger metadata is not decoded, since it can take twenty times its size in memory.
+const METADATA_BYTES_MAX: usize = 1 << 20;
 
 /// A field that Magnetar adds to `MessageMetadata`. Clients skip it as unknown.
 #[derive(Message)]
@@ -117,6 +117,9 @@ fn produced(summary: &Summary) -> Option<Place> {
 }
 
 fn replicated(metadata: Bytes) -> Option<(Bytes, Place)> {
+    if metadata.len() > METADATA_BYTES_MAX {
+        return None;
+    }
     let origin = Origin::decode(metadata).ok()?;
     // An application that publishes a received message again passes its old position on. The replicator's own comes last.
     let position = origin.properties.iter().rfind(|property| property.key == SOURCE_POSITION)?;
@@ -141,20 +144,16 @@ pub(super) fn exempt(sent: &Bytes) -> Bytes {
 }
 
 /// Decompresses a batch and returns the highest sequence id of its messages. Returns `None` if the batch is encrypted or
-/// malformed, or if a message has no id.
+/// malformed, or if a message has no id. This runs in the topic's task, so a batch that expands beyond the limit for ordinary
+/// entries gives `None` too.
 pub(super) fn highest_in_batch(sent: &Bytes) -> Option<u64> {
-    let parts = entry::split(sent).ok()?;
-    let metadata =
-        MessageMetadata::decode(parts.metadata).ok().filter(|read| read.encryption_keys.is_empty())?;
-    let compression = CompressionType::try_from(metadata.compression.unwrap_or_default()).ok()?;
-    let plain = inflate(compression, &parts.payload, metadata.uncompressed_size())?;
-    let mut messages = batch::decode(plain, u32::try_from(metadata.num_messages_in_batch?).ok()?);
+    let mut expansion = Expansion::new(Expansion::SMALL_BYTES);
+    let (metadata, payload) = open_within(sent, &mut expansion).ok()?;
     let mut highest = None;
-    while let Some(metadata_bytes) = messages.next_metadata_bytes() {
-        if metadata_bytes > MESSAGE_METADATA_BYTES_MAX {
-            return None;
-        }
-        highest = highest.max(Some(messages.next()?.ok()?.0.sequence_id?));
-    }
-    highest
+    let mut all_have_ids = true;
+    for_each_message(&metadata, &payload, &mut expansion, |message, _| {
+        all_have_ids &= message.sequence_id.is_some();
+        highest = highest.max(message.sequence_id);
+    })?;
+    highest.filter(|_| all_have_ids)
 }

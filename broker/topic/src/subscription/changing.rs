@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use magnetar_broker_message::Entry;
 use magnetar_proto::ids::Position;
 
 use super::Subscriptions;
 use super::state::Subscription;
 use crate::base::Base;
-use crate::delivery::{Backlog, Finder, History, peeked};
+use crate::delivery::{Backlog, Finder, History};
 use crate::error::TopicError;
-use crate::request::{Acked, PeekedEntry};
+use crate::request::Acked;
 
 impl Subscriptions {
     pub(super) fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
@@ -140,6 +141,7 @@ impl Subscriptions {
             subscription.cursor.clone(),
             ml.ledgers().clone(),
             base.readable_up_to(),
+            base.converter().clone(),
         )))
     }
 
@@ -147,7 +149,13 @@ impl Subscriptions {
     pub(crate) fn history(&self, name: Option<&str>, base: &Base) -> Result<History, TopicError> {
         let ml = base.log.stored()?;
         let cursor = name.map(|name| self.find(name).map(|found| found.cursor.clone())).transpose()?;
-        Ok(History::new(ml.reader(), ml.ledgers().clone(), base.readable_up_to(), cursor))
+        Ok(History::new(
+            ml.reader(),
+            ml.ledgers().clone(),
+            base.readable_up_to(),
+            cursor,
+            base.converter().clone(),
+        ))
     }
 
     pub(crate) async fn peek(
@@ -155,13 +163,13 @@ impl Subscriptions {
         name: &str,
         n: u64,
         base: &mut Base,
-    ) -> Result<Option<PeekedEntry>, TopicError> {
+    ) -> Result<Option<Entry>, TopicError> {
         let Some(position) = self.nth_unacked(name, n.max(1), base)? else { return Ok(None) };
         let fewer = n > 1 && self.nth_unacked(name, n - 1, base)? == Some(position);
         if fewer {
             return Ok(None);
         }
-        Ok(Finder::of(base)?.read_at_or_after(position).await?.map(peeked))
+        Finder::of(base)?.read_at_or_after(position).await
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_message::Entry;
+use magnetar_broker_message::{Entry, Format};
 use magnetar_proto::ids::Position;
 
 use super::dead_letter::Verdict;
+use super::preparing::Prepared;
 use super::state::{Subscription, tag};
-use super::{Context, Subscriptions, filter};
+use super::{Context, Subscriptions};
 use crate::client::{Addressee, Delivery};
 use crate::compaction;
 use crate::delivery::{Ahead, Runs, Source, Wanted, after, expired_before_ms};
@@ -23,7 +24,7 @@ pub(super) const REPLAY_PULL: usize = 1_000;
 enum Outcome {
     /// It is done with for now: sent, held, delayed or acknowledged.
     Taken,
-    /// No consumer can take it now.
+    /// No consumer can take it now, or it is still being prepared.
     Refused,
 }
 
@@ -79,10 +80,14 @@ impl Subscription {
         (self.due, self.resumes_at) = (false, None);
         self.pass_cut_off(cx);
         if self.consumers.is_empty() {
+            self.preparation = None;
             self.is_blocked = true;
             return;
         }
-        let sent_before = (self.counters.out.messages, self.counters.out.bytes);
+        if let Some(preparation) = &mut self.preparation {
+            preparation.collect();
+        }
+        let sent_before = self.counters.rated();
         self.allowance = self.throttle.allows(cx.now).and(shared.allows(cx.now));
         while !self.allowance.is_spent() {
             self.pull_due(cx);
@@ -100,9 +105,12 @@ impl Subscription {
             }
         }
         self.reads.release(self.read_position);
+        if let Some(preparation) = &mut self.preparation {
+            preparation.release();
+        }
         if self.throttle.is_limited() || shared.is_limited() {
-            let sent = &self.counters.out;
-            let (messages, bytes) = (sent.messages - sent_before.0, sent.bytes - sent_before.1);
+            let sent = self.counters.rated();
+            let (messages, bytes) = (sent.0 - sent_before.0, sent.1 - sent_before.1);
             self.throttle.spend(messages, bytes, cx.now);
             shared.spend(messages, bytes, cx.now);
             let opens_at = self.throttle.opens_at().max(shared.opens_at());
@@ -223,9 +231,8 @@ impl Subscription {
     /// Sends neighbouring entries as one, if none of them needs a look of its own: not acknowledged in part, not given back
     /// before, not too old, not filtered, and to the one consumer that receives. False if the next entry may need one.
     fn stream(&mut self, up_to: Position, cx: &Context<'_>, runs: &mut Runs) -> bool {
-        let (is_filtered, from) =
-            (cx.topic.policies.filter_by_properties && filter::filters(&self.properties), self.read_position);
-        let is_filtered = is_filtered || !self.key_shared.ranges.is_empty();
+        let from = self.read_position;
+        let is_filtered = self.has_filter(cx) || !self.key_shared.ranges.is_empty();
         if self.read_compacted || is_filtered || self.departing.len() > 0 {
             return false;
         }
@@ -337,10 +344,17 @@ impl Subscription {
             }
             return Outcome::Taken;
         }
-        let entry = &*entry.for_pulsar();
-        if self.filters_out(entry, cx) {
-            self.ack_entry(position, cx);
-            return Outcome::Taken;
+        let is_converted = entry.format == Format::Kafka;
+        let Some(Prepared { entry, is_rejected }) = self.prepare(entry, cx) else { return Outcome::Refused };
+        let entry = &*entry;
+        match is_rejected {
+            Some(true) => {
+                self.counters.rejected += u64::from(entry.summary.num_messages);
+                self.ack_entry(position, cx);
+                return Outcome::Taken;
+            }
+            Some(false) => self.counters.accepted += u64::from(entry.summary.num_messages),
+            None => {}
         }
         let tag = tag(self.kind, self.key_shared.routing, &entry.summary);
         if self.dispatcher.tracks_entries()
@@ -382,6 +396,12 @@ impl Subscription {
             Offer::Held => Outcome::Taken,
             Offer::Send { consumer, redelivery_count } => {
                 self.send(consumer, entry, redelivery_count, ack_set, info.messages, cx);
+                if is_converted {
+                    let expanded =
+                        u64::from(entry.summary.uncompressed_size).saturating_sub(entry.bytes.len() as u64);
+                    self.counters.expanded_bytes += expanded;
+                    self.allowance.spend(0, expanded);
+                }
                 Outcome::Taken
             }
         }
@@ -395,16 +415,6 @@ impl Subscription {
         };
         let is_wanted = |hash| ranges.iter().any(|(start, end)| (*start..=*end).contains(&hash));
         ranges.is_empty() || hash().is_some_and(is_wanted)
-    }
-
-    fn filters_out(&mut self, entry: &Entry, cx: &Context<'_>) -> bool {
-        if !cx.topic.policies.filter_by_properties || !filter::filters(&self.properties) {
-            return false;
-        }
-        let rejected = filter::rejects(&self.properties, &entry.bytes);
-        let count = if rejected { &mut self.counters.rejected } else { &mut self.counters.accepted };
-        *count += u64::from(entry.summary.num_messages);
-        rejected
     }
 
     fn send(

@@ -14,7 +14,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use magnetar_broker_message::contents::{messages, open};
+use magnetar_broker_message::Expansion;
+use magnetar_broker_message::contents::{for_each_message, open_within};
 use magnetar_proto::pulsar::api::KeyValue;
 
 const OF_PROPERTY: &str = "filter.property.";
@@ -25,18 +26,23 @@ pub(crate) fn filters(arguments: &BTreeMap<String, String>) -> bool {
     arguments.keys().any(|name| name == OF_KEY || name.starts_with(OF_PROPERTY))
 }
 
-/// Is no message of the entry as wanted?
-pub(crate) fn rejects(arguments: &BTreeMap<String, String>, headers_and_payload: &Bytes) -> bool {
-    let Ok((metadata, payload)) = open(headers_and_payload) else { return false };
+/// Returns whether the entry has no wanted message. An entry that exceeds the expansion is accepted.
+pub(crate) fn rejects(
+    arguments: &BTreeMap<String, String>,
+    headers_and_payload: &Bytes,
+    expansion: &mut Expansion,
+) -> bool {
+    let Ok((metadata, payload)) = open_within(headers_and_payload, expansion) else { return false };
     let wanted =
         |key: &Option<String>, properties: &[KeyValue]| is_wanted(arguments, key.as_deref(), properties);
-    match (metadata.num_messages_in_batch, messages(&metadata, &payload)) {
-        (None, _) => !wanted(&metadata.partition_key, &metadata.properties),
-        (Some(_), None) => false,
-        (Some(_), Some(all)) => {
-            !all.iter().any(|(message, _)| wanted(&message.partition_key, &message.properties))
-        }
+    if metadata.num_messages_in_batch.is_none() {
+        return !wanted(&metadata.partition_key, &metadata.properties);
     }
+    let mut has_wanted = false;
+    let read = for_each_message(&metadata, &payload, expansion, |message, _| {
+        has_wanted = has_wanted || wanted(&message.partition_key, &message.properties);
+    });
+    read.is_some() && !has_wanted
 }
 
 fn is_wanted(arguments: &BTreeMap<String, String>, key: Option<&str>, properties: &[KeyValue]) -> bool {
@@ -59,6 +65,10 @@ mod tests {
     use magnetar_proto::pulsar::{batch, entry};
 
     use super::*;
+
+    fn rejects(arguments: &BTreeMap<String, String>, entry: &Bytes) -> bool {
+        super::rejects(arguments, entry, &mut Expansion::largest())
+    }
 
     fn arguments<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into()

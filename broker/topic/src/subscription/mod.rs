@@ -11,6 +11,7 @@ mod ending;
 mod expiry;
 mod filter;
 mod name;
+mod preparing;
 mod seek;
 mod state;
 mod stats;
@@ -27,7 +28,7 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto::ids::Position;
 
 pub(super) use dead_letter::Departed as DeadLetter;
-pub use dead_letter::{Returned, StoreElsewhere, notes as dead_letter_notes, returned};
+pub use dead_letter::{Returned, StoreElsewhere, notes as dead_letter_notes, returned, returned_within};
 pub use durability::AckWaiter;
 pub(super) use durability::{Durability, Stored};
 pub(super) use filter::{filters, rejects};
@@ -192,6 +193,12 @@ impl Subscriptions {
             for gone in subscription.reads.on_done(done, cx.now) {
                 subscription.ack_entry(gone, cx);
             }
+            subscription.due = true;
+        }
+    }
+
+    pub(super) fn on_prepared(&mut self, name: &str) {
+        if let Some(subscription) = self.by_name.get_mut(name) {
             subscription.due = true;
         }
     }

@@ -15,6 +15,7 @@ use super::dead_letter::Departing;
 use super::delayed::Delayed;
 use super::dispatching::REPLAY_PULL;
 use super::durability::Durability;
+use super::preparing::Preparation;
 use crate::base::Base;
 use crate::delivery::Reads;
 use crate::dispatch::{
@@ -27,6 +28,8 @@ use crate::request::{KeySharedPolicy, Name, SubscriptionType};
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) out: Counter,
+    /// The bytes by which converted entries were larger than what was sent of them. Dispatch rates count them too.
+    pub(super) expanded_bytes: u64,
     pub(super) redelivered: Counter,
     pub(super) acked: Counter,
     pub(super) expired: Counter,
@@ -47,6 +50,11 @@ impl Counters {
         let new = Counter::new(now);
         Counters { out: new, redelivered: new, acked: new, expired: new, dropped: new, ..Counters::default() }
     }
+
+    /// Returns the messages and the bytes that have counted against dispatch rates.
+    pub(super) fn rated(&self) -> (u64, u64) {
+        (self.out.messages, self.out.bytes + self.expanded_bytes)
+    }
 }
 
 /// Invariant: every entry between mark-delete and `read_position` is acknowledged, or a departing dead letter, or (where the
@@ -65,6 +73,8 @@ pub(super) struct Subscription {
     /// The next entry to be looked at is at or after it.
     pub(super) read_position: Position,
     pub(super) reads: Reads,
+    /// `None` until an entry has had to wait for its conversion or for the filter.
+    pub(super) preparation: Option<Box<Preparation>>,
     pub(super) delayed: Delayed,
     pub(super) departing: Departing,
     pub(super) properties: BTreeMap<String, String>,
@@ -139,6 +149,7 @@ impl Subscription {
         self.given_before_all = false;
         self.read_position = self.first_position(ledgers);
         self.reads.clear();
+        self.preparation = None;
         self.delayed.clear();
         self.due = true;
     }

@@ -227,6 +227,7 @@ impl Subscriptions {
             cursor,
             durability,
             consumers: Default::default(),
+            preparation: None,
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
             departing: Departing::new(self.next_serial),

@@ -144,6 +144,11 @@ impl Subscription {
         if self.reads.pending() != (false, false) {
             return Some(flowing("entries are being read from the bookies"));
         }
+        if self.preparation.as_ref().is_some_and(|preparation| preparation.is_running()) {
+            return Some(flowing(
+                "entries are being converted or filtered; if this lasts, other clients of this tenant do not read their messages",
+            ));
+        }
         let unread = cx.topic.is_readable(self.read_position);
         if let Some(error) = self.departing.last_error() {
             return Some(stands(format!(

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_message::Expansion;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::{batch, entry};
 use serde_json::json;
@@ -91,6 +92,24 @@ async fn what_is_given_back_too_often_is_stored_elsewhere_and_then_acknowledged(
         assert_eq!(elsewhere.texts(), [(LETTERS.into(), "bad".into())]);
         peer.ack(0, &sent[1..]).await;
         assert_eq!((backlog(&topic).await, peer.pending().await.len()), (0, 0), "it does not come again");
+    }
+}
+
+#[tokio::test]
+async fn a_letter_that_is_built_on_a_worker_thread_departs_like_any_other() {
+    for kind in [SubscriptionType::Exclusive, SubscriptionType::Shared] {
+        let elsewhere = Elsewhere::new(10);
+        let world = world(1, &elsewhere).await;
+        let topic = world.topic().await;
+        let mut peer = Peer::consuming(&topic, kind).await;
+        let large = "x".repeat(2 * Expansion::INLINE_BYTES);
+        Peer::producing(&topic).await.send_all([&large]).await;
+        for _ in 0..2 {
+            peer.message().await;
+            topic.redeliver(peer.consumer(0), Vec::new(), None);
+        }
+        until("it is acknowledged", async || backlog(&topic).await == 0).await;
+        assert!(elsewhere.texts() == [(LETTERS.into(), large)]);
     }
 }
 

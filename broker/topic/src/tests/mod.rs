@@ -3,6 +3,7 @@
 mod cleaning;
 mod compaction;
 mod consuming;
+mod converting;
 mod counters;
 mod cursors;
 mod dead_letters;

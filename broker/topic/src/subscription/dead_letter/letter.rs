@@ -5,8 +5,9 @@
 //! that cannot be opened (it is encrypted) carries them in the entry's own metadata.
 
 use bytes::{Bytes, BytesMut};
+use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::deflate;
-use magnetar_broker_message::contents::{alone, messages, open};
+use magnetar_broker_message::contents::{alone, messages_within, open_within};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
@@ -36,8 +37,9 @@ pub(super) fn letter(
     ack_set: &[u64],
     origin: &Origin<'_>,
     now_ms: u64,
+    expansion: &mut Expansion,
 ) -> Result<Bytes, String> {
-    let (mut metadata, payload) = open(stored)?;
+    let (mut metadata, payload) = open(stored, expansion)?;
     let position = origin.position;
     let id = format!("{}:{}:{}", position.ledger_id, position.entry_id, origin.partition.unwrap_or(-1));
     let version = metadata.schema_version.as_ref().and_then(|version| version.first_chunk());
@@ -50,7 +52,12 @@ pub(super) fn letter(
     ];
     notes.extend(version.as_deref().map(|version| (SCHEMA_VERSION, version)));
     fresh(&mut metadata, now_ms);
-    if let Some(messages) = messages(&metadata, &payload) {
+    // Each message gets the notes, once decoded and once encoded.
+    let notes_bytes: usize =
+        notes.iter().map(|(key, value)| size_of::<KeyValue>() + 2 * (key.len() + value.len())).sum();
+    let messages = messages_within(&metadata, &payload, expansion);
+    if let Some(messages) = messages.filter(|messages| expansion.take(messages.len() * notes_bytes).is_some())
+    {
         let left = |index: usize| {
             ack_set.is_empty() || ack_set.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
         };
@@ -71,9 +78,18 @@ pub type Returned = Vec<(TopicName, Bytes)>;
 /// A dead letter, of ours or of a client, as it was before: one entry for each message. `None` if one of its messages does
 /// not say where it belongs.
 pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String> {
-    let (mut metadata, payload) = open(stored)?;
+    returned_within(stored, now_ms, &mut Expansion::largest())
+}
+
+/// Like [`returned`], within a limit.
+pub fn returned_within(
+    stored: &Bytes,
+    now_ms: u64,
+    expansion: &mut Expansion,
+) -> Result<Option<Returned>, String> {
+    let (mut metadata, payload) = open(stored, expansion)?;
     fresh(&mut metadata, now_ms);
-    let Some(messages) = messages(&metadata, &payload) else {
+    let Some(messages) = messages_within(&metadata, &payload, expansion) else {
         let topic = take_origin(&mut metadata);
         return Ok(topic.map(|topic| vec![(topic, entry::build(&metadata, &payload))]));
     };
@@ -85,6 +101,12 @@ pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String>
             Some((take_origin(&mut metadata)?, entry::build(&metadata, &payload)))
         })
         .collect())
+}
+
+/// Opens an entry, and counts the copy that is made of it.
+fn open(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), String> {
+    expansion.take(stored.len()).ok_or("the entry is too large")?;
+    open_within(stored, expansion)
 }
 
 fn check_repeated(bytes: usize, messages: usize) -> Result<(), String> {
@@ -139,10 +161,19 @@ fn closed_batch(mut metadata: MessageMetadata, messages: &[(SingleMessageMetadat
 
 #[cfg(test)]
 mod tests {
+    use magnetar_broker_message::contents::open;
     use magnetar_proto::ids::{EntryId, LedgerId};
     use magnetar_proto::pulsar::api::CompressionType;
 
     use super::*;
+
+    fn letter(stored: &Bytes, ack_set: &[u64], origin: &Origin<'_>, now_ms: u64) -> Result<Bytes, String> {
+        super::letter(stored, ack_set, origin, now_ms, &mut Expansion::largest())
+    }
+
+    fn messages(metadata: &MessageMetadata, payload: &Bytes) -> Option<Vec<(SingleMessageMetadata, Bytes)>> {
+        messages_within(metadata, payload, &mut Expansion::largest())
+    }
 
     const TOPIC: &str = "persistent://public/default/t";
 

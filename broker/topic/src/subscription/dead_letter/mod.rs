@@ -6,6 +6,7 @@
 //! that is loaded anew begins to count anew. A consumer that leaves is no verdict on what it held.
 
 mod departing;
+mod drafting;
 mod letter;
 pub mod notes;
 
@@ -18,8 +19,8 @@ use magnetar_proto::ids::Position;
 
 pub(super) use departing::Departing;
 use departing::Letter;
-use letter::{Origin, letter};
-pub use letter::{Returned, returned};
+pub(super) use drafting::Draft;
+pub use letter::{Returned, returned, returned_within};
 
 use super::Context;
 use super::state::Subscription;
@@ -52,7 +53,7 @@ pub(super) enum Verdict {
     Deliver,
     /// It is on its way to the dead-letter topic.
     Departs,
-    /// It is to depart, but too many are on their way; some arrive.
+    /// It is to depart, but too many are on their way, or its dead letter is still being built.
     Waits,
 }
 
@@ -90,18 +91,12 @@ impl Subscription {
             return if self.departing.is_failing() { Verdict::Deliver } else { Verdict::Waits };
         }
         let reason = format!("given back {redeliveries} times; the policy allows {max} redeliveries");
-        let origin = Origin {
-            topic: &cx.topic.name,
-            subscription: &self.name,
-            position,
-            partition: cx.topic.partition,
-            reason: &reason,
-        };
-        let entry = match letter(&entry.bytes, ack_set, &origin, cx.now_ms) {
+        let Some(built) = self.draft_letter(entry, ack_set, &reason, cx) else { return Verdict::Waits };
+        let entry = match built {
             Ok(entry) => entry,
             Err(error) => {
                 // A consumer may understand it; put aside without its bytes it would be lost.
-                tracing::warn!(topic = %cx.topic.name, %position, error, "make a dead letter");
+                tracing::warn!(topic = %cx.topic.name, %position, error, "could not build the dead-letter message; the original is delivered again");
                 return Verdict::Deliver;
             }
         };

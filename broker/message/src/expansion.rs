@@ -1,0 +1,75 @@
+//! Limits how far one entry may expand while it is decompressed, decoded or converted.
+//!
+//! A few kilobytes can hold millions of messages, so the stored size says nothing about the work. Every step asks an
+//! [`Expansion`] before it allocates. The converter starts with a low limit, and repeats the work with a higher one, on another
+//! thread, if the entry exceeds it.
+
+/// Counts the bytes that the work on one entry allocates. Nothing is given back, so the count also bounds the CPU time.
+#[derive(Debug)]
+pub struct Expansion {
+    limit: usize,
+    used: usize,
+    is_exceeded: bool,
+}
+
+impl Expansion {
+    /// The limit on a thread that serves clients. So little work costs less than handing it to another thread.
+    pub const INLINE_BYTES: usize = 8 << 10;
+
+    /// The limit for ordinary entries. It fits a message of 5 MiB, decompressed and converted.
+    pub const SMALL_BYTES: usize = 16 << 20;
+
+    /// The highest limit. It does not depend on the machine, so that all brokers convert an entry to the same bytes.
+    pub const LARGEST_BYTES: usize = 192 << 20;
+
+    /// Allows `limit` bytes.
+    pub fn new(limit: usize) -> Self {
+        Expansion { limit, used: 0, is_exceeded: false }
+    }
+
+    /// Allows [`Self::LARGEST_BYTES`].
+    pub fn largest() -> Self {
+        Expansion::new(Self::LARGEST_BYTES)
+    }
+
+    /// Counts `bytes`, or returns `None` if they do not fit.
+    #[must_use]
+    pub fn take(&mut self, bytes: usize) -> Option<()> {
+        self.check(bytes)?;
+        self.used += bytes;
+        Some(())
+    }
+
+    /// Returns `None` if `bytes` do not fit, and counts nothing. Use it for the worst case of a step whose real size is known
+    /// only afterwards.
+    #[must_use]
+    pub fn check(&mut self, bytes: usize) -> Option<()> {
+        self.is_exceeded |= bytes > self.left();
+        (!self.is_exceeded).then_some(())
+    }
+
+    /// Records that the entry is too large, whatever the limit is.
+    pub fn exceed(&mut self) {
+        self.is_exceeded = true;
+    }
+
+    /// Returns the bytes that have been counted.
+    pub fn used(&self) -> usize {
+        self.used
+    }
+
+    /// Returns the bytes that still fit.
+    pub fn left(&self) -> usize {
+        self.limit - self.used
+    }
+
+    /// Returns whether a step was refused. All later steps are refused too.
+    pub fn is_exceeded(&self) -> bool {
+        self.is_exceeded
+    }
+
+    /// Returns whether the result of the work must be discarded, because a higher limit may give another one.
+    pub fn needs_retry(&self) -> bool {
+        self.is_exceeded && self.limit < Self::LARGEST_BYTES
+    }
+}

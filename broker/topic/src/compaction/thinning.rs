@@ -1,0 +1,58 @@
+//! The work of a compaction's second pass on one entry. It has no side effects, and runs on the converter's threads.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_broker_message::conversion;
+use magnetar_broker_message::entry::parse;
+use magnetar_broker_message::expansion::Expansion;
+
+use super::content::look;
+use super::entry::{self, Stored};
+use super::newest::{Kept, Newest};
+
+#[derive(Clone)]
+pub(super) struct Thinning {
+    pub(super) newest: Arc<Newest>,
+    /// Tombstones stay for a time, so the job needs [`Thinned::has_tombstone`].
+    pub(super) needs_tombstones: bool,
+    /// The topic is indexed, so the job needs [`Thinned::time_max_ms`].
+    pub(super) needs_times: bool,
+}
+
+/// The part of an entry that stays.
+#[derive(Default)]
+pub(super) struct Thinned {
+    /// `None` if nothing stays.
+    pub(super) bytes: Option<Bytes>,
+    /// The number of messages that are left out.
+    pub(super) removed: u64,
+    pub(super) has_tombstone: bool,
+    /// The latest timestamp of its records, or 0.
+    pub(super) time_max_ms: i64,
+}
+
+impl Thinning {
+    pub(super) fn apply(&self, stored: &Stored, expansion: &mut Expansion) -> Thinned {
+        let content = look(&stored.bytes, expansion);
+        if expansion.needs_retry() {
+            return Thinned::default();
+        }
+        let had_tombstone = self.needs_tombstones && content.has_tombstone();
+        let (kept, removed) = self.newest.keep(stored.position, content);
+        let bytes = match kept {
+            Kept::Nothing => return Thinned { removed, ..Thinned::default() },
+            Kept::Whole => stored.bytes.clone(),
+            Kept::Part(part) => [entry::stamp_of(&stored.bytes), &part].concat().into(),
+        };
+        // These steps expand about as far as the first one did. Sharing its limit would make their results depend on it.
+        let has_tombstone = had_tombstone && look(&bytes, &mut Expansion::largest()).has_tombstone();
+        let mut time_max_ms = 0;
+        if self.needs_times {
+            let times =
+                conversion::timestamps(&parse(stored.position, bytes.clone()), &mut Expansion::largest());
+            time_max_ms = times.into_iter().map(|(_, time)| time).fold(0, i64::max);
+        }
+        Thinned { bytes: Some(bytes), removed, has_tombstone, time_max_ms }
+    }
+}

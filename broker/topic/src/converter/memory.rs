@@ -1,0 +1,292 @@
+//! Charges converted entries to their tenant, and keeps recent ones for further readers.
+//!
+//! A converted entry is charged once, for as long as the cache or any reader holds it. Its size is known only after the conversion.
+//! So a tenant may start a conversion while it holds less than its share, and may exceed the share by the jobs that are running.
+//!
+//! A pool is full when [`SHARES`] shares are in use. A tenant counts with one share at most, so fewer tenants cannot fill it.
+//! Large entries have their own pool, so that an unread large answer does not stop the conversion of ordinary entries.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use magnetar_broker_message::Entry;
+use magnetar_broker_message::conversion::Form;
+use magnetar_proto::ids::Position;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+use super::workers::Size;
+
+/// The size of a pool, in tenants' shares.
+pub(super) const SHARES: usize = 4;
+
+/// A tenant that holds fewer bytes than this may convert ordinary entries even if the pool is full.
+const GUARANTEED_BYTES: usize = 256 << 10;
+
+/// A larger converted entry is charged to the pool for large ones.
+const SMALL_BYTES_MAX: usize = 8 << 20;
+
+/// The memory of a cached entry beside its bytes: [`Held`], and its places in the map and the queue.
+const HELD_BYTES: usize = 320;
+
+/// Identifies a converted entry within its topic.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Key {
+    position: Position,
+    form: Form,
+    /// Compaction stores other bytes for the same position. In both formats these first bytes include the checksum.
+    head: [u8; 21],
+}
+
+impl Key {
+    pub(super) fn of(entry: &Entry, form: Form) -> Key {
+        let head = std::array::from_fn(|at| entry.bytes.get(at).copied().unwrap_or(0));
+        Key { position: entry.position, form, head }
+    }
+}
+
+/// The memory of all tenants.
+pub(super) struct Pools {
+    /// Indexed by [`Size`].
+    pools: [Pool; 2],
+    accounts: Mutex<HashMap<String, Weak<Account>>>,
+}
+
+struct Pool {
+    share: usize,
+    /// The sum of the tenants' bytes, each limited to `share`.
+    used: AtomicUsize,
+}
+
+/// The memory of one tenant.
+pub(super) struct Account {
+    pools: Arc<Pools>,
+    /// Indexed by [`Size`].
+    held: [Mutex<usize>; 2],
+    /// Indexed by [`Size`]. Entries are dropped only after this lock is released.
+    recent: [Mutex<Recent>; 2],
+    changed: Notify,
+}
+
+/// The entries that are kept for further readers, oldest first.
+#[derive(Default)]
+struct Recent {
+    entries: VecDeque<Arc<Held>>,
+    bytes: usize,
+}
+
+/// The converted entries of one topic that the tenant's [`Recent`] list or a reader holds.
+pub(super) struct Cache {
+    account: Arc<Account>,
+    entries: Arc<Entries>,
+}
+
+type Entries = Mutex<HashMap<Key, Weak<Held>>>;
+
+/// A converted entry. Dropping it ends its charge.
+struct Held {
+    bytes: Bytes,
+    cost: usize,
+    size: Size,
+    key: Key,
+    entries: Arc<Entries>,
+    account: Arc<Account>,
+}
+
+/// Owns the bytes that a reader gets.
+struct Lease(Arc<Held>);
+
+impl AsRef<[u8]> for Lease {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.bytes
+    }
+}
+
+impl Pools {
+    pub(super) fn new(share: usize) -> Arc<Self> {
+        let pool = |share: usize| Pool { share: share.max(1), used: AtomicUsize::new(0) };
+        Arc::new(Pools { pools: [pool(share), pool(share / 4)], accounts: Mutex::default() })
+    }
+
+    /// Returns a tenant's account. It outlives the tenant's topics for as long as a reader holds one of their entries.
+    pub(super) fn account(self: &Arc<Self>, tenant: &str) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        if let Some(account) = accounts.get(tenant).and_then(Weak::upgrade) {
+            return account;
+        }
+        let account = Arc::new(Account {
+            pools: Arc::clone(self),
+            held: Default::default(),
+            recent: Default::default(),
+            changed: Notify::new(),
+        });
+        accounts.retain(|_, account| account.strong_count() > 0);
+        accounts.insert(tenant.to_owned(), Arc::downgrade(&account));
+        account
+    }
+
+    fn accounts(&self) -> Vec<Arc<Account>> {
+        self.accounts.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    fn is_full(&self, size: Size) -> bool {
+        let pool = &self.pools[size as usize];
+        pool.used.load(Ordering::SeqCst) >= SHARES * pool.share
+    }
+
+    /// Drops the recent entries of all tenants if the pool is full.
+    fn relieve(&self, size: Size) {
+        if self.is_full(size) {
+            for account in self.accounts() {
+                let recent = std::mem::take(&mut *account.recent[size as usize].lock());
+                drop(recent);
+            }
+        }
+    }
+}
+
+impl Account {
+    /// Resolves when an entry is released or cached after this call.
+    pub(super) fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// Drops recent entries until a job of this size may start. Returns false if readers hold too much for that.
+    pub(super) fn make_room(&self, size: Size) -> bool {
+        // The result of a large job may be small.
+        self.make_room_in(Size::Small) && (size == Size::Small || self.make_room_in(Size::Large))
+    }
+
+    fn make_room_in(&self, size: Size) -> bool {
+        self.pools.relieve(size);
+        loop {
+            let held = *self.held[size as usize].lock();
+            let is_guaranteed = size == Size::Small && held < GUARANTEED_BYTES;
+            if held < self.share(size) && (is_guaranteed || !self.pools.is_full(size)) {
+                return true;
+            }
+            let oldest = self.recent[size as usize].lock().pop();
+            if oldest.is_none() {
+                return false;
+            }
+        }
+    }
+
+    fn share(&self, size: Size) -> usize {
+        self.pools.pools[size as usize].share
+    }
+
+    /// Changes the bytes that the tenant holds, and wakes those who may go on because of it.
+    fn change(&self, size: Size, change: impl FnOnce(usize) -> usize) {
+        let pool = &self.pools.pools[size as usize];
+        let has_pool_opened = {
+            let mut held = self.held[size as usize].lock();
+            let before = (*held).min(pool.share);
+            *held = change(*held);
+            let after = (*held).min(pool.share);
+            if after >= before {
+                pool.used.fetch_add(after - before, Ordering::SeqCst);
+                false
+            } else {
+                let used = pool.used.fetch_sub(before - after, Ordering::SeqCst);
+                (used - (before - after) + 1..=used).contains(&(SHARES * pool.share))
+            }
+        };
+        if has_pool_opened {
+            self.pools.accounts().iter().for_each(|account| account.changed.notify_waiters());
+        }
+    }
+
+    /// Keeps the entry for further readers. Recent entries take half of the share at most, or are this one alone.
+    fn keep(&self, held: Arc<Held>) {
+        let size = held.size;
+        self.pools.relieve(size);
+        let mut dropped = Vec::new();
+        let mut recent = self.recent[size as usize].lock();
+        // Tenants that wait for a full pool are woken only when an entry is dropped, so nothing may be kept in it.
+        if self.pools.is_full(size) {
+            dropped.push(held);
+        } else {
+            recent.bytes += held.cost;
+            recent.entries.push_back(held);
+        }
+        while recent.entries.len() > 1 && recent.bytes > self.share(size) / 2 {
+            dropped.extend(recent.pop());
+        }
+        drop(recent);
+    }
+
+    #[cfg(test)]
+    pub(super) fn held(&self) -> usize {
+        self.held.iter().map(|held| *held.lock()).sum()
+    }
+}
+
+impl Recent {
+    fn pop(&mut self) -> Option<Arc<Held>> {
+        self.entries.pop_front().inspect(|held| self.bytes -= held.cost)
+    }
+}
+
+impl Cache {
+    pub(super) fn new(account: Arc<Account>) -> Self {
+        Cache { account, entries: Arc::default() }
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<Bytes> {
+        let held = self.entries.lock().get(key)?.upgrade()?;
+        Some(Bytes::from_owner(Lease(held)))
+    }
+
+    /// Charges a converted entry to the tenant, and returns bytes that carry the charge.
+    pub(super) fn insert(&self, key: Key, converted: Bytes) -> Bytes {
+        let (capacity, bytes) = match converted.try_into_mut() {
+            Ok(own) => (own.capacity(), own.freeze()),
+            Err(shared) => (shared.len(), shared),
+        };
+        let cost = capacity + HELD_BYTES;
+        let size = if cost > SMALL_BYTES_MAX { Size::Large } else { Size::Small };
+        self.account.change(size, |held| held + cost);
+        let (entries, account) = (Arc::clone(&self.entries), Arc::clone(&self.account));
+        let held = Arc::new(Held { bytes, cost, size, key, entries, account });
+        self.entries.lock().insert(key, Arc::downgrade(&held));
+        self.account.keep(Arc::clone(&held));
+        self.account.changed.notify_waiters();
+        Bytes::from_owner(Lease(held))
+    }
+}
+
+impl Drop for Cache {
+    fn drop(&mut self) {
+        if self.entries.lock().is_empty() {
+            return;
+        }
+        for recent in &self.account.recent {
+            let mut recent = recent.lock();
+            let is_own = |held: &Arc<Held>| Arc::ptr_eq(&held.entries, &self.entries);
+            let own: VecDeque<_>;
+            (own, recent.entries) = std::mem::take(&mut recent.entries).into_iter().partition(is_own);
+            recent.bytes -= own.iter().map(|held| held.cost).sum::<usize>();
+            drop(recent);
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let mut entries = self.entries.lock();
+        // The entry may have been converted again since its last reference was dropped.
+        if entries.get(&self.key).is_some_and(|known| known.strong_count() == 0) {
+            entries.remove(&self.key);
+        }
+        if entries.len() < entries.capacity() / 8 {
+            entries.shrink_to_fit();
+        }
+        drop(entries);
+        self.account.change(self.size, |held| held - self.cost);
+        self.account.changed.notify_waiters();
+    }
+}

@@ -1,0 +1,215 @@
+//! Prepares entries for a subscription's consumers: converts Kafka's batches, and applies the entry filter.
+//!
+//! Both may decompress a batch, so they run beside the topic's task, for many entries at a time. The subscription sends nothing
+//! meanwhile, which keeps its order.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_message::Entry;
+use magnetar_broker_message::conversion::Form;
+use magnetar_broker_message::expansion::Expansion;
+use magnetar_proto::ids::Position;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+use super::dead_letter::Draft;
+use super::state::Subscription;
+use super::{Context, filter};
+use crate::converter::Converter;
+use crate::delivery::after;
+use crate::error::TopicError;
+use crate::event::Event;
+use crate::request::Name;
+
+/// The most entries of one job, and the stored bytes after which no further entry joins it.
+const JOB_ENTRIES: usize = 500;
+const JOB_BYTES: usize = 1 << 20;
+
+/// An entry of a non-persistent topic cannot wait for a job. It is filtered at once, or accepted if it expands further.
+const NON_PERSISTENT_BYTES: usize = 1 << 20;
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+static FAILED: Trouble = Trouble::new("decompress entries for a subscription");
+
+type Arguments = BTreeMap<String, String>;
+
+/// An entry as Pulsar's consumers take it.
+pub(super) struct Prepared<'a> {
+    pub(super) entry: Cow<'a, Entry>,
+    /// The filter's verdict, if the subscription has a filter.
+    pub(super) is_rejected: Option<bool>,
+}
+
+/// The job of one subscription, and its results.
+#[derive(Default)]
+pub(super) struct Preparation {
+    job: Option<Job<Results>>,
+    /// In order of position. They are charged to the tenant, so they are held for one dispatch only. The next dispatch finds them
+    /// in the converter's cache.
+    converted: Vec<Entry>,
+    verdicts: Option<Verdicts>,
+    pub(super) draft: Option<Draft>,
+}
+
+/// The converted entries, and the verdicts if there is a filter.
+type Results = (Vec<Entry>, Option<Verdicts>);
+
+/// Work for a subscription, which is due again when the work has finished. Dropping the job cancels it.
+pub(super) struct Job<T> {
+    task: AbortHandle,
+    /// Closes without a value if the work has failed and is to be retried.
+    pub(super) result: oneshot::Receiver<T>,
+}
+
+impl<T: Send + 'static> Job<T> {
+    pub(super) fn spawn(
+        subscription: &Name,
+        cx: &Context<'_>,
+        work: impl Future<Output = Result<T, TopicError>> + Send + 'static,
+    ) -> Self {
+        let clock = Arc::clone(&cx.topic.env.environment.clock);
+        let events = cx.topic.events.clone();
+        let subscription = subscription.clone();
+        let (sender, result) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            match work.await {
+                Ok(result) => {
+                    FAILED.worked();
+                    drop(sender.send(result));
+                }
+                Err(error) => {
+                    FAILED.failed(clock.now(), &subscription, &error);
+                    clock.sleep(RETRY_AFTER).await;
+                    drop(sender);
+                }
+            }
+            events.tell(Event::Prepared(subscription));
+        });
+        Job { task: task.abort_handle(), result }
+    }
+}
+
+impl<T> Drop for Job<T> {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Verdicts {
+    /// The subscription's properties when the job began.
+    arguments: Arc<Arguments>,
+    is_rejected: BTreeMap<Position, bool>,
+}
+
+impl Preparation {
+    pub(super) fn is_running(&self) -> bool {
+        self.job.is_some()
+    }
+
+    /// Drops the converted entries at the end of a dispatch.
+    pub(super) fn release(&mut self) {
+        self.converted = Vec::new();
+    }
+
+    /// Takes the result of the job, if it has finished.
+    pub(super) fn collect(&mut self) {
+        let Some(job) = &mut self.job else { return };
+        match job.result.try_recv() {
+            Ok(result) => (self.converted, self.verdicts) = result,
+            Err(oneshot::error::TryRecvError::Empty) => return,
+            Err(oneshot::error::TryRecvError::Closed) => {}
+        }
+        self.job = None;
+    }
+
+    fn converted(&self, position: Position) -> Option<Entry> {
+        let at = self.converted.binary_search_by_key(&position, |entry| entry.position).ok()?;
+        Some(self.converted[at].clone())
+    }
+
+    fn verdict(&self, position: Position, arguments: &Arguments) -> Option<bool> {
+        let verdicts = self.verdicts.as_ref().filter(|verdicts| *verdicts.arguments == *arguments)?;
+        verdicts.is_rejected.get(&position).copied()
+    }
+}
+
+impl Subscription {
+    pub(super) fn has_filter(&self, cx: &Context<'_>) -> bool {
+        cx.topic.policies.filter_by_properties && filter::filters(&self.properties)
+    }
+
+    /// Returns `None` if the entry has to wait for a job. The subscription is due again when the job has finished.
+    pub(super) fn prepare<'a>(&mut self, stored: &'a Entry, cx: &Context<'_>) -> Option<Prepared<'a>> {
+        let prepared = self.prepared(stored, cx);
+        if prepared.is_none() && !self.preparation.as_ref().is_some_and(|known| known.is_running()) {
+            let job = self.start_job(stored, cx);
+            self.preparation.get_or_insert_default().job = Some(job);
+        }
+        prepared
+    }
+
+    fn prepared<'a>(&self, stored: &'a Entry, cx: &Context<'_>) -> Option<Prepared<'a>> {
+        let known = self.preparation.as_deref();
+        let entry = if Form::Pulsar.fits(stored) {
+            Cow::Borrowed(stored)
+        } else {
+            let converted = known.and_then(|known| known.converted(stored.position));
+            Cow::Owned(converted.or_else(|| cx.topic.converter().ready(stored, Form::Pulsar))?)
+        };
+        if !self.has_filter(cx) {
+            return Some(Prepared { entry, is_rejected: None });
+        }
+        let verdict = known.and_then(|known| known.verdict(stored.position, &self.properties));
+        let is_rejected = verdict.or_else(|| {
+            let can_wait = cx.topic.log.is_stored();
+            let mut expansion =
+                Expansion::new(if can_wait { Expansion::INLINE_BYTES } else { NON_PERSISTENT_BYTES });
+            let is_rejected = filter::rejects(&self.properties, &entry.bytes, &mut expansion);
+            (!can_wait || !expansion.needs_retry()).then_some(is_rejected)
+        })?;
+        Some(Prepared { entry, is_rejected: Some(is_rejected) })
+    }
+
+    fn start_job(&self, first: &Entry, cx: &Context<'_>) -> Job<Results> {
+        let entries = self.upcoming(first, cx);
+        let arguments = self.has_filter(cx).then(|| Arc::new(self.properties.clone()));
+        let converter = cx.topic.converter().clone();
+        Job::spawn(&self.name, cx, async move { run(&converter, &entries, arguments).await })
+    }
+
+    /// Returns the entry, and those in memory that will probably be sent after it.
+    fn upcoming(&self, first: &Entry, cx: &Context<'_>) -> Vec<Entry> {
+        let mut read = self.reads.behind(first.position).peekable();
+        let is_from_cache = read.peek().is_none() && !self.read_compacted;
+        let cached = cx.topic.cache.run_from(after(first.position)).take_while(|_| is_from_cache);
+        let following = read.chain(cached).take(JOB_ENTRIES - 1);
+        let mut bytes = first.bytes.len();
+        let fits = |entry: &&Entry| {
+            bytes += entry.bytes.len();
+            bytes <= JOB_BYTES
+        };
+        let following = following.filter(|entry| !self.cursor.is_acked(entry.position)).take_while(fits);
+        [first].into_iter().chain(following).cloned().collect()
+    }
+}
+
+async fn run(
+    converter: &Converter,
+    entries: &[Entry],
+    arguments: Option<Arc<Arguments>>,
+) -> Result<Results, TopicError> {
+    let converted = converter.convert(entries, Form::Pulsar, pending()).await?;
+    let Some(arguments) = arguments else { return Ok((converted, None)) };
+    let wanted = Arc::clone(&arguments);
+    let rejects =
+        move |entry: &Entry, expansion: &mut Expansion| filter::rejects(&wanted, &entry.bytes, expansion);
+    let judged = converter.run_some(&mut VecDeque::from(converted.clone()), rejects).await?;
+    let is_rejected = judged.into_iter().map(|(entry, is_rejected)| (entry.position, is_rejected)).collect();
+    Ok((converted, Some(Verdicts { arguments, is_rejected })))
+}
