@@ -48,38 +48,7 @@ impl Entry {
     pub fn time_ms(&self) -> u64 {
         if self.stored_ms > 0 { self.stored_ms } else { self.summary.publish_time }
     }
-
-    /// Bytes of memory that it takes, about. Of a message of a few bytes the payload is the least.
-    pub fn cost(&self) -> usize {
-        self.bytes.len() + ENTRY_BYTES
-    }
-
-    /// The same entry in memory of its own. What came from a socket is a part of a read buffer, which lives as long as any part
-    /// of it does.
-    pub fn detached(self) -> Entry {
-        let bytes = Bytes::copy_from_slice(&self.bytes);
-        let moved = |field: &Bytes| {
-            let offset = (field.as_ptr() as usize).checked_sub(self.bytes.as_ptr() as usize);
-            let range = offset.map(|from| from..from + field.len()).filter(|range| range.end <= bytes.len());
-            // What was decoded anew has its own memory already.
-            range.map_or_else(|| field.clone(), |range| bytes.slice(range))
-        };
-        let mut summary = Summary::clone(&self.summary);
-        summary.producer_name = moved(&summary.producer_name);
-        summary.partition_key = summary.partition_key.as_ref().map(moved);
-        summary.ordering_key = summary.ordering_key.as_ref().map(moved);
-        if let Some(chunk) = &mut summary.chunk {
-            chunk.uuid = moved(&chunk.uuid);
-        }
-        Entry { summary: Arc::new(summary), bytes, ..self }
-    }
 }
-
-/// What an entry takes beside its bytes: its place in a table that may be half empty, its summary, and the command that came in
-/// front of it in the read buffer.
-const ENTRY_BYTES: usize = 2 * size_of::<Entry>() + size_of::<Summary>() + ALLOCATION_BYTES + COMMAND_BYTES;
-const ALLOCATION_BYTES: usize = 32;
-const COMMAND_BYTES: usize = 32;
 
 /// Looks at a stored entry. One that cannot be understood is passed over like a marker: it was accepted by another
 /// broker, and must not stop the topic.

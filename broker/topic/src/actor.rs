@@ -57,7 +57,7 @@ pub(super) async fn run(
             tokio::task::yield_now().await;
         }
         timer.set(topic.deadline());
-        gauges_due.set(topic.meter.deadline());
+        gauges_due.set(topic.meter.deadline().into_iter().chain(topic.base.cache.deadline()).min());
         tokio::select! {
             event = topic.base.log.next() => topic.on_ledger(event),
             Some(event) = reported.recv() => topic.on_event(event).await,
@@ -66,7 +66,14 @@ pub(super) async fn run(
                 is_flooded = taken.is_flooded;
             }
             () = timer.expired() => topic.on_timer(),
-            () = gauges_due.expired() => { topic.write_gauges(None); }
+            () = gauges_due.expired() => {
+                topic.write_gauges(None);
+                // This timer expires a few seconds after any publish, so it also ends what a burst has left in memory.
+                topic.base.cache.tidy(topic.base.now());
+                topic.publishing.shrink();
+                mailbox.shrink();
+                batch.shrink_to_fit();
+            }
         }
         let mut close = None;
         for message in batch.drain(..) {

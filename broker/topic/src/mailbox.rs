@@ -185,6 +185,11 @@ impl Sender {
 }
 
 impl Mailbox {
+    /// Frees the capacity that a burst has left.
+    pub(crate) fn shrink(&mut self) {
+        self.batch.shrink_to_fit();
+    }
+
     /// Waits for messages, and takes some of what consumers sent, and then of the rest. `None`: no handle is left to send.
     /// Cancel-safe.
     ///

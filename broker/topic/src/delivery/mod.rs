@@ -2,6 +2,7 @@
 
 mod backlog;
 mod finder;
+mod footprint;
 mod history;
 mod reads;
 mod runs;

@@ -14,6 +14,7 @@ use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::{EntryId, Position};
 
+use super::footprint::{ENTRY_BYTES, Slack, cost, detach_sparse};
 use super::tail_cache::TailBudget;
 use crate::compaction::Compacted;
 use crate::event::Events;
@@ -39,6 +40,7 @@ pub(crate) struct ReadDone {
     from: Position,
     up_to: Position,
     result: Result<Vec<Entry>, String>,
+    slack: Option<Slack>,
 }
 
 /// Where entries are read.
@@ -120,6 +122,9 @@ pub(crate) struct Reads {
     /// Results of reads begun under another token are void.
     token: u64,
     ahead: VecDeque<Entry>,
+    /// In order of position.
+    ahead_slack: VecDeque<Slack>,
+    /// The cost of `ahead`, and its slack.
     ahead_bytes: usize,
     ahead_charge: Charge,
     /// A read ahead found nothing from the first to the second position.
@@ -139,6 +144,7 @@ impl Reads {
             subscription,
             token: u64::from(serial) << 32,
             ahead: VecDeque::new(),
+            ahead_slack: VecDeque::new(),
             ahead_bytes: 0,
             ahead_charge: charge(),
             nothing: None,
@@ -176,7 +182,10 @@ impl Reads {
     pub(crate) fn release(&mut self, position: Position) {
         self.pass(position);
         if !self.reading_ahead {
-            self.ahead_charge.set(self.ahead_bytes);
+            if self.ahead.is_empty() {
+                self.ahead = VecDeque::new();
+            }
+            self.ahead_charge.set(self.ahead_held());
         }
         if !self.reading_replay && self.replay.is_empty() {
             self.replay_charge.set(0);
@@ -185,8 +194,16 @@ impl Reads {
 
     fn pass(&mut self, position: Position) {
         while let Some(entry) = self.ahead.pop_front_if(|entry| entry.position < position) {
-            self.ahead_bytes -= entry.cost();
+            self.ahead_bytes -= cost(&entry);
         }
+        while let Some(slack) = self.ahead_slack.pop_front_if(|slack| slack.until < position) {
+            self.ahead_bytes -= slack.bytes;
+        }
+    }
+
+    /// Returns the memory that the entries ahead hold, with the spare capacity of their table.
+    fn ahead_held(&self) -> usize {
+        self.ahead_bytes + (self.ahead.capacity() - self.ahead.len()) * size_of::<Entry>()
     }
 
     /// The entry at or after `position` (which only ever rises between two calls of `clear`), reading it if needed.
@@ -217,12 +234,13 @@ impl Reads {
         let (subscription, token) = (self.subscription.clone(), self.token);
         let (reader, done) = (source.reader.clone(), source.done.clone());
         let up_to = source.up_to;
-        self.ahead_charge.set(self.ahead_bytes + bytes_max);
+        self.ahead_charge.set(self.ahead_held() + bytes_max);
         tokio::spawn(async move {
-            let result = reader.read(from, ENTRIES_MAX, bytes_max, up_to).await;
-            let result = result.map(parse_all);
+            let result = reader.read(from, entries_within(bytes_max), bytes_max, up_to).await;
+            let mut result = result.map(parse_all);
+            let slack = result.as_mut().ok().and_then(|entries| detach_sparse(entries));
             // The topic may be gone by now.
-            done.tell(ReadDone { subscription, token, missing: None, from, up_to, result });
+            done.tell(ReadDone { subscription, token, missing: None, from, up_to, result, slack });
         });
     }
 
@@ -257,11 +275,12 @@ impl Reads {
             (source.reader.clone(), source.done.clone(), self.replay_charge.allowed(source.bytes_max));
         self.replay_charge.set(bytes_max);
         tokio::spawn(async move {
-            let (missing, result) = match read_scattered(reader, wanted, bytes_max).await {
+            let (missing, mut result) = match read_scattered(reader, wanted, bytes_max).await {
                 Ok((entries, missing)) => (missing, Ok(entries)),
                 Err(error) => (Vec::new(), Err(error)),
             };
-            done.tell(ReadDone { subscription, token, missing: Some(missing), from, up_to, result });
+            let slack = result.as_mut().ok().and_then(|entries| detach_sparse(entries));
+            done.tell(ReadDone { subscription, token, missing: Some(missing), from, up_to, result, slack });
         });
     }
 
@@ -285,17 +304,21 @@ impl Reads {
                 return Vec::new();
             }
         };
+        let slack_bytes = done.slack.map_or(0, |slack| slack.bytes);
         let Some(missing) = done.missing else {
             if entries.is_empty() {
                 self.nothing = Some((done.from, done.up_to));
             }
-            self.ahead_bytes += entries.iter().map(Entry::cost).sum::<usize>();
+            self.ahead_bytes += entries.iter().map(cost).sum::<usize>() + slack_bytes;
             self.ahead.extend(entries);
-            self.ahead_charge.set(self.ahead_bytes);
+            self.ahead_slack.extend(done.slack);
+            self.ahead_charge.set(self.ahead_held());
             return Vec::new();
         };
         self.replay.extend(entries.into_iter().map(|e| (e.position, e)));
-        self.replay_charge.set(self.replay.values().map(Entry::cost).sum());
+        // The nodes of the map are half empty.
+        let held = self.replay.values().map(|entry| cost(entry) + size_of::<(Position, Entry)>());
+        self.replay_charge.set(held.sum::<usize>() + slack_bytes);
         missing
     }
 }
@@ -303,6 +326,11 @@ impl Reads {
 /// The next position within a ledger, whether it exists or not.
 pub(crate) fn after(position: Position) -> Position {
     Position { entry_id: position.entry_id.next(), ..position }
+}
+
+/// Returns how many entries one read may bring. The structures of tiny entries take many times their bytes.
+fn entries_within(bytes_max: usize) -> usize {
+    (bytes_max / ENTRY_BYTES).clamp(1, ENTRIES_MAX)
 }
 
 /// Reads each run of neighbours at once, until `bytes_max` is reached.
@@ -320,7 +348,8 @@ async fn read_scattered(
             .take_while(|(p, n)| p.ledger_id == from.ledger_id && p.entry_id == EntryId(from.entry_id.0 + n))
             .count();
         let last = wanted[at + run - 1];
-        let read = reader.read(from, run, bytes_max - bytes, last).await?;
+        let read =
+            reader.read(from, run.min(entries_within(bytes_max - bytes)), bytes_max - bytes, last).await?;
         let read = parse_all(read);
         if read.is_empty() {
             missing.extend(&wanted[at..at + run]);
@@ -334,7 +363,7 @@ async fn read_scattered(
                 at += 1;
             }
             at += 1;
-            bytes += entry.bytes.len();
+            bytes += cost(&entry);
             entries.push(entry);
         }
     }

@@ -8,14 +8,18 @@ use std::time::Duration;
 use magnetar_broker_message::Entry;
 use magnetar_proto::ids::Position;
 
+use super::footprint::{self, cost};
 use crate::converter::Converters;
 
-/// A small entry is kept as a part of its read buffer only if as many neighbours before it are kept as well.
+/// A small entry stays in its receive buffer only if so many neighbours before it, with so many bytes, are in the cache too.
 const NEIGHBOURS: u32 = 8;
-/// Up to this size an entry may keep alive what is many times as large, and is cheap to copy.
+const NEIGHBOURS_BYTES: usize = 4 * 1024;
+
+/// An entry stays in its receive buffer for this long after [`TailCache::tidy`] has first seen it.
+const BORROWED_MAX: Duration = Duration::from_secs(5);
+
+/// An entry up to this size is cheap to copy, and could keep a much larger buffer alive.
 const SMALL_BYTES: usize = 2 * 1024;
-/// Commands between neighbours in a read buffer are no longer.
-const GAP_BYTES: usize = 256;
 
 /// What was published before then, in ms since 1970, is older than `age`.
 pub(crate) fn expired_before_ms(age: Duration, unix_ms: u64) -> u64 {
@@ -25,7 +29,7 @@ pub(crate) fn expired_before_ms(age: Duration, unix_ms: u64) -> u64 {
 /// Bytes kept of entries which every subscription has acknowledged: a reader that starts a little back finds them.
 const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
 
-/// Bytes that a topic may keep however many others there are.
+/// The bytes that a topic may keep until its next [`TailCache::tidy`], however many other topics there are.
 const SHARE_BYTES: usize = 64 * 1024;
 
 /// What the caches and runs of all topics of a broker, or their reads, may take together.
@@ -52,6 +56,11 @@ impl TailBudget {
         self.used.load(Ordering::Relaxed) > self.max
     }
 
+    /// Returns whether only the last quarter is left. It is reserved for the topics' guaranteed shares.
+    fn is_scarce(&self) -> bool {
+        self.used.load(Ordering::Relaxed) > self.max - self.max / 4
+    }
+
     #[cfg(test)]
     pub(super) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
@@ -71,60 +80,123 @@ impl TailBudget {
 #[derive(Debug)]
 pub(crate) struct TailCache {
     entries: VecDeque<Entry>,
-    /// Where the newest entry ended in its read buffer, and how many before it lie there directly before each other.
+    /// The positions of the entries that are still slices of a receive buffer, in order.
+    borrowed: VecDeque<Position>,
+    /// When the borrowed entries up to this position are to be copied.
+    next_tidying: Option<(Duration, Position)>,
+    /// The address at which the newest entry ended in its receive buffer.
     newest_end: usize,
-    neighbours: u32,
-    /// What the entries cost.
+    /// The number and the bytes of the entries that lie directly before the newest one there.
+    neighbours: (u32, usize),
+    /// The cost of the entries.
     bytes: usize,
     bytes_max: usize,
-    /// Includes `bytes`.
+    /// `bytes` and the spare capacity of the tables, as counted in `budget`.
+    charged: usize,
     budget: Arc<TailBudget>,
 }
 
 impl Drop for TailCache {
     fn drop(&mut self) {
-        self.budget.give_back(self.bytes);
+        self.budget.give_back(self.charged);
     }
 }
 
 impl TailCache {
     pub(crate) fn new(bytes_max: usize, budget: Arc<TailBudget>) -> Self {
-        TailCache { entries: VecDeque::new(), newest_end: 0, neighbours: 0, bytes: 0, bytes_max, budget }
+        TailCache {
+            entries: VecDeque::new(),
+            borrowed: VecDeque::new(),
+            next_tidying: None,
+            newest_end: 0,
+            neighbours: (0, 0),
+            bytes: 0,
+            bytes_max,
+            charged: 0,
+            budget,
+        }
     }
 
     /// Adds the next durable entry; the oldest ones make room.
-    pub(crate) fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, mut entry: Entry) {
         assert!(
             self.entries.back().is_none_or(|last| last.position < entry.position),
             "entries become durable in order"
         );
-        let entry = if self.is_alone(&entry) { entry.detached() } else { entry };
-        self.bytes += entry.cost();
-        self.budget.take(entry.cost());
+        if self.is_alone(&entry) {
+            entry = footprint::detached(&entry);
+        } else {
+            self.borrowed.push_back(entry.position);
+        }
+        self.bytes += cost(&entry);
         self.entries.push_back(entry);
-        while self.bytes > self.bytes_max || (self.bytes > SHARE_BYTES && self.budget.is_exceeded()) {
+        self.charge();
+        while self.bytes > self.bytes_max || (self.bytes > SHARE_BYTES && self.budget.is_scarce()) {
             self.pop();
         }
     }
 
-    /// Whether it would keep a read buffer alive for a small part of it.
+    /// Returns whether the entry would keep a receive buffer alive for a small part of it.
     fn is_alone(&mut self, entry: &Entry) -> bool {
-        let start = entry.bytes.as_ptr() as usize;
-        let follows = start.checked_sub(self.newest_end).is_some_and(|gap| gap <= GAP_BYTES);
-        self.neighbours = if follows { self.neighbours.saturating_add(1) } else { 0 };
-        self.newest_end = start + entry.bytes.len();
-        entry.bytes.len() <= SMALL_BYTES && self.neighbours < NEIGHBOURS
+        let (count, bytes) = self.neighbours;
+        self.neighbours = if footprint::follows(entry, self.newest_end) {
+            (count.saturating_add(1), bytes.saturating_add(entry.bytes.len()))
+        } else {
+            (0, 0)
+        };
+        self.newest_end = footprint::end_address(entry);
+        let has_neighbours = self.neighbours.0 >= NEIGHBOURS && self.neighbours.1 >= NEIGHBOURS_BYTES;
+        entry.bytes.len() <= SMALL_BYTES && (!has_neighbours || footprint::has_name_apart(entry))
+    }
+
+    /// Returns when [`Self::tidy`] is to be called again, if entries were too new at its last call.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.next_tidying.map(|(at, _)| at)
+    }
+
+    /// Makes the charge exact for entries that wait. The topic calls this a few seconds after a publish.
+    ///
+    /// Entries that have stayed for [`BORROWED_MAX`] leave their receive buffers, so those of a busy topic are never copied. The
+    /// tables lose their spare capacity, and the oldest entries go while the budget of all caches is exceeded.
+    pub(crate) fn tidy(&mut self, now: Duration) {
+        while !self.entries.is_empty() && self.budget.is_exceeded() {
+            self.pop();
+        }
+        let waited = self.next_tidying.take_if(|(at, _)| *at <= now).map(|(_, last)| last);
+        while let Some(position) = self.borrowed.pop_front_if(|position| Some(*position) <= waited) {
+            let at = self.index_at_or_after(position).expect("`pop` removes the position with its entry");
+            let copy = footprint::detached(&self.entries[at]);
+            self.bytes = self.bytes + cost(&copy) - cost(&self.entries[at]);
+            self.entries[at] = copy;
+        }
+        self.next_tidying =
+            self.next_tidying.or(self.borrowed.back().map(|last| (now + BORROWED_MAX, *last)));
+        self.entries.shrink_to_fit();
+        self.borrowed.shrink_to_fit();
+        self.charge();
     }
 
     fn pop(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
-            self.bytes -= entry.cost();
-            self.budget.give_back(entry.cost());
+            self.bytes -= cost(&entry);
+            self.borrowed.pop_front_if(|position| *position == entry.position);
         }
         // A burst must not keep its table for ever.
         if self.entries.capacity() > 64 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
+            self.borrowed.shrink_to(self.entries.len() * 2);
         }
+        self.charge();
+    }
+
+    fn charge(&mut self) {
+        let spare = (self.entries.capacity() - self.entries.len()) * size_of::<Entry>();
+        let charged = self.bytes + spare + self.borrowed.capacity() * size_of::<Position>();
+        match charged.checked_sub(self.charged) {
+            Some(more) => self.budget.take(more),
+            None => self.budget.give_back(self.charged - charged),
+        }
+        self.charged = charged;
     }
 
     /// Lets go of entries up to `acknowledged`, but for the newest few.
@@ -225,7 +297,7 @@ mod tests {
         let used = || budget.used();
         assert!(used() <= 300_000 + 3 * SHARE_BYTES, "{}", used());
         assert!(caches.iter().all(|cache| cache.bytes + 11_000 > SHARE_BYTES));
-        assert_eq!(caches.iter().map(|cache| cache.bytes).sum::<usize>(), used());
+        assert_eq!(caches.iter().map(|cache| cache.charged).sum::<usize>(), used());
         caches.clear();
         assert_eq!(used(), 0);
     }
@@ -249,7 +321,7 @@ mod tests {
 
     #[test]
     fn an_entry_alone_does_not_keep_its_read_buffer_and_neighbours_are_not_copied() {
-        let one = entry(at(1, 0), 100);
+        let one = entry(at(1, 0), 500);
         let buffer = Bytes::from(one.bytes.repeat(50));
         let part = |n: usize| {
             let bytes = buffer.slice(n * one.bytes.len()..(n + 1) * one.bytes.len());
@@ -268,9 +340,53 @@ mod tests {
         drop(cache);
     }
 
+    /// Returns the first entries of a receive buffer of 32 KiB.
+    fn received(count: usize, size: usize) -> (Bytes, Vec<Entry>) {
+        let one = entry(at(1, 0), size).bytes;
+        let buffer = Bytes::from(one.repeat((32 << 10) / one.len()));
+        let part = |n: usize| {
+            let bytes = buffer.slice(n * one.len()..(n + 1) * one.len());
+            Entry::new(at(1, n as u64), bytes.clone(), message::summarize_entry(&bytes).unwrap().into())
+        };
+        let entries = (0..count).map(part).collect();
+        (buffer, entries)
+    }
+
+    #[test]
+    fn a_short_burst_of_tiny_entries_does_not_keep_its_receive_buffer() {
+        let (buffer, entries) = received(20, 4);
+        let mut cache = cache(1 << 20);
+        entries.into_iter().for_each(|entry| cache.push(entry));
+        assert!(buffer.is_unique());
+    }
+
+    #[test]
+    fn entries_that_wait_leave_their_receive_buffer() {
+        let (buffer, entries) = received(2, 3_000);
+        let mut cache = cache(1 << 20);
+        entries.into_iter().for_each(|entry| cache.push(entry));
+        cache.tidy(Duration::ZERO);
+        assert!(!buffer.is_unique());
+        cache.tidy(cache.deadline().unwrap());
+        assert!(buffer.is_unique() && cache.deadline().is_none());
+        assert_eq!(cache.get(at(1, 1)).unwrap().bytes, entry(at(1, 1), 3_000).bytes);
+        assert_eq!(cache.budget.used(), 2 * cost(cache.get(at(1, 1)).unwrap()));
+    }
+
+    #[test]
+    fn the_shares_of_many_topics_do_not_stay_above_the_budget() {
+        let budget = Arc::new(TailBudget::new(10 * SHARE_BYTES));
+        let mut caches = Vec::from_iter((0..100).map(|_| TailCache::new(1 << 20, budget.clone())));
+        for cache in &mut caches {
+            (0..200).for_each(|n| cache.push(entry(at(1, n), 4)));
+        }
+        caches.iter_mut().for_each(|cache| cache.tidy(Duration::ZERO));
+        assert!((1..=10 * SHARE_BYTES).contains(&budget.used()), "{}", budget.used());
+    }
+
     #[test]
     fn the_oldest_entries_make_room() {
-        let mut cache = cache(3 * entry(at(1, 0), 900).cost());
+        let mut cache = cache(3 * cost(&entry(at(1, 0), 900)));
         for n in 0..10 {
             cache.push(entry(at(1, n), 900));
         }

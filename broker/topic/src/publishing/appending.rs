@@ -267,6 +267,12 @@ impl Publishing {
         }
     }
 
+    /// Frees the capacity that a burst has left in the queues.
+    pub(crate) fn shrink(&mut self) {
+        self.in_flight.shrink_to_fit();
+        self.deferred.shrink_to_fit();
+    }
+
     /// Nothing that was sent is left to be stored.
     pub(crate) fn is_settled(&self) -> bool {
         self.in_flight.is_empty() && self.deferred.is_empty()
