@@ -22,3 +22,6 @@ pub mod schemas;
 pub mod service;
 pub mod survey;
 pub mod topic;
+
+#[cfg(test)]
+mod crate_order;

@@ -8,7 +8,7 @@ use super::index::SequenceError;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder(pub ConnectionId);
 
-/// A variant exists where a client reacts differently; see `protocol::errors` for the wire codes.
+/// A variant exists where a client reacts differently; see `pulsar_codes` for Pulsar's wire codes.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TopicError {
     /// The name is taken, or an exclusive producer is connected.

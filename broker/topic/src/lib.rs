@@ -3,8 +3,8 @@
 //! Connections, the topic registry and the admin API call it through [`Handle`]. It must never know of sockets, HTTP,
 //! namespaces or how frames look: it answers through [`Client`], and what it may do arrives as values.
 //!
-//! `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` are its rooms: each keeps its state to itself, and the
-//! actor hands it the events that are for it. `base` is what they all stand on.
+//! `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` each keep their own state, and the actor
+//! passes each its events. `base` holds what they share.
 //!
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
 

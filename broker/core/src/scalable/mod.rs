@@ -1,6 +1,6 @@
 //! Scalable topics as values and machines: the graph of segments, its record, who reads which segment, and when to split or merge.
 //!
-//! `broker::scalable` acts on them. This module must never know of a store, a clock or another broker.
+//! `controller` acts on them. This module must never know of a store, a clock or another broker.
 
 mod group;
 mod layout;
