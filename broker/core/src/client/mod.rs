@@ -14,6 +14,8 @@ mod producer;
 mod receipts;
 mod relay;
 mod retry;
+#[cfg(test)]
+mod tests;
 
 pub use admission::Admitted;
 pub use batch_writer::BatchWriter;

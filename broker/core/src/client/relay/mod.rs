@@ -9,6 +9,8 @@ mod consumer;
 mod output;
 mod producer;
 mod socket;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 use std::collections::HashMap;

@@ -1,0 +1,54 @@
+//! A producer of a local topic over bookies in the process, on a clock that the test moves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_topic::policies::{Fixed, Rate, TopicPolicies};
+use magnetar_broker_topic::testing::{World, until};
+use magnetar_proto::pulsar::{api, entry};
+use tokio::sync::mpsc;
+
+use super::retry::PROGRESS_TIMEOUT;
+use super::{ClientError, Producer, ProducerEvent, ProducerOptions};
+use crate::config::BrokerConfig;
+use crate::namespace::{ClusterData, Owner, bootstrap};
+use crate::service::BrokerService;
+use crate::service::loader::Loader;
+
+fn is_timeout(event: Option<ProducerEvent>, expected: u64) -> bool {
+    let Some(ProducerEvent::Outcome { tag, result }) = event else { return false };
+    tag == expected && matches!(result, Err(ClientError::Timeout(_)))
+}
+
+#[tokio::test]
+async fn a_producer_without_progress_fails_its_entries_and_leaves_the_topic() {
+    let world = World::start().await;
+    let mut env = world.env.clone();
+    let publish_rate = Rate { messages: Some(1), bytes: None, period: Duration::from_secs(3_600) };
+    env.policies = Arc::new(Fixed(TopicPolicies { publish_rate, ..Default::default() }));
+    let config = BrokerConfig::default();
+    let metadata = Arc::clone(&env.managed_ledgers.metadata);
+    bootstrap(&metadata, &config.cluster, &ClusterData::default(), 1).await.unwrap();
+    let environment = env.environment.clone();
+    let service =
+        BrokerService::alone(config, metadata, environment, Owner::default(), Arc::new(Loader(env)));
+    let service = Arc::new(service);
+    let topic = "persistent://public/default/t".parse().unwrap();
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let mut producer = Producer::open(&service, &topic, ProducerOptions::default(), sender).await.unwrap();
+    let message = entry::build(&api::MessageMetadata::default(), b"text");
+
+    producer.send(0, message.clone()).await;
+    producer.send(1, message.clone()).await;
+    assert!(matches!(events.recv().await, Some(ProducerEvent::Outcome { tag: 0, result: Ok(_) })));
+    let handle = service.topics.get(&topic).unwrap();
+    let budget = service.budget_for(&handle);
+    assert!(budget.used() > 0, "the throttled entry is charged to its tenant");
+
+    world.clock.advance(PROGRESS_TIMEOUT);
+    assert!(is_timeout(events.recv().await, 1));
+    assert!(matches!(events.recv().await, Some(ProducerEvent::Closed { .. })));
+    producer.send(2, message).await;
+    assert!(is_timeout(events.recv().await, 2));
+    until("the producer leaves", async || handle.stats().await.unwrap().publishers.is_empty()).await;
+}
