@@ -152,11 +152,10 @@ async fn round_trip(
     let budget = service.budget_for(topic);
     let mut producer =
         Producer::internal(topic.clone(), service.new_client_id(), Format::Pulsar, budget, sender).await?;
-    // A new name for each check keeps the brokers' subscribe rate from refusing it.
-    let reader = format!("health-{:016x}", service.random.next_u64());
     let options = ConsumerOptions {
-        subscription: reader.clone(),
-        consumer_name: Some(reader),
+        subscription: "health".into(),
+        // A new name for each check keeps the brokers' subscribe rate from refusing it.
+        consumer_name: Some(format!("{:016x}", service.random.next_u64())),
         kind: SubscriptionType::Exclusive,
         initial_position: InitialPosition::Latest,
         is_durable: false,
