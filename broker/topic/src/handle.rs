@@ -41,9 +41,9 @@ impl Handle {
         Handle { label, mailbox }
     }
 
-    /// Of a topic whose task never runs; dropping the mailbox is its end.
+    /// Returns the handle of a topic whose task never runs. Dropping the second value ends the topic.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of_nobody(name: &str) -> (Self, super::mailbox::Mailbox) {
+    pub fn of_nobody(name: &str) -> (Self, impl Send + use<>) {
         let (sender, mailbox) = super::mailbox::mailbox();
         (Handle::new(Label::new(name.into()), sender), mailbox)
     }

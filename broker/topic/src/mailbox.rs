@@ -108,7 +108,7 @@ impl Gate {
 }
 
 /// The topic's end.
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     consumers: mpsc::UnboundedReceiver<Message>,
     others: mpsc::UnboundedReceiver<Message>,
     /// Taken from `others`, and not handed out yet. Grows with what waits: most topics never have more than a few requests at
