@@ -121,6 +121,7 @@ impl Bookie {
     }
 
     /// As [`start`](Self::start), but calls `welcome` first for a bookie without data.
+    #[magnetar_common::boxed]
     pub async fn start_if_welcome(
         config: Config,
         metadata: SharedMetadata,

@@ -29,5 +29,12 @@ pub mod topic_name;
 mod unwind_safety;
 pub mod usage;
 
+/// Makes an `async fn` return a boxed future, so that its body is compiled once, in its own crate.
+///
+/// The body of a plain `async fn` is compiled like generic code: again in every crate that awaits it, together with
+/// everything that it awaits or spawns. Use this attribute on a large function that other crates call. Each call
+/// allocates, so do not use it on the path of a message. A lifetime in `self: &Arc<Self>` or in `Type<'_>` must be named,
+/// and another reference parameter must have the same lifetime.
+pub use async_recursion::async_recursion as boxed;
 pub use environment::Environment;
 pub use magnetar_proto_base::ids;

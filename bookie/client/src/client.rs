@@ -62,6 +62,7 @@ struct Shared {
 
 impl Client {
     /// Follows the registered bookies and connects to them as needed. Must be called within a tokio runtime.
+    #[magnetar_common::boxed]
     pub async fn new(
         metadata: SharedMetadata,
         env: Environment,
@@ -106,12 +107,14 @@ impl Client {
 
     /// An id for [`Self::create_as`] that no other ledger has, or had before the metadata store was restored
     /// from a backup: no bookie that answers knows it.
+    #[magnetar_common::boxed]
     pub async fn new_id(&self) -> Result<LedgerId, LedgerError> {
         reused_ids::new_id(self).await
     }
 
     /// As [`Self::create`], with an id of [`Self::new_id`]: a caller that has recorded the id first finds the
     /// ledger after a crash. `None`: the id is taken, or it cannot be told whether it is.
+    #[magnetar_common::boxed]
     pub async fn create_as(
         &self,
         id: LedgerId,
@@ -130,6 +133,7 @@ impl Client {
 
     /// Opens a ledger for reading without disturbing its writer. Of a ledger that is not closed, the entries up to the last
     /// add confirmed that its bookies know of now may be read; the writer may be a few entries ahead.
+    #[magnetar_common::boxed]
     pub async fn open(&self, id: LedgerId, password: &[u8]) -> Result<Reader, LedgerError> {
         let record = metadata::read(self.metadata_store(), id).await?.metadata;
         check_password(id, &record, password)?;
@@ -146,6 +150,7 @@ impl Client {
     /// Takes a ledger over: fences its writer, finds its end, makes every entry up to there durable on Qa bookies, and
     /// closes it. Idempotent, and safe when several do it at once: all get the same end. On an error the ledger stays as
     /// it is, to be recovered later.
+    #[magnetar_common::boxed]
     pub async fn recover(&self, id: LedgerId, password: &[u8]) -> Result<Reader, LedgerError> {
         let versioned = metadata::read(self.metadata_store(), id).await?;
         check_password(id, &versioned.metadata, password)?;

@@ -98,6 +98,7 @@ pub struct Broker {
 impl Broker {
     /// Binds its ports, writes a new cluster's records, and serves. Nothing is left behind when it fails, but those
     /// records may be.
+    #[magnetar_common::boxed]
     pub async fn start(
         config: BrokerConfig,
         metadata: SharedMetadata,

@@ -44,6 +44,7 @@ impl Handle {
 
     /// With exact bytes and the age of every backlog, for which two entries a subscription are read from bookies. The topic goes
     /// on meanwhile.
+    #[magnetar_common::boxed]
     pub async fn measured_stats(&self) -> Result<TopicStats, TopicError> {
         let looked = self.look(|topic| {
             let begins = topic.subscriptions.begins(&topic.base).unwrap_or_default();
@@ -98,6 +99,7 @@ impl Handle {
     }
 
     /// The entry at a position; `None` if there is none.
+    #[magnetar_common::boxed]
     pub async fn read(&self, position: Position) -> Result<Option<PeekedEntry>, TopicError> {
         Ok(self.read_as(position, Form::Pulsar).await?.map(peeked))
     }
@@ -124,12 +126,14 @@ impl Handle {
     }
 
     /// The first entry published at or after `unix_ms`; `None` if there is none.
+    #[magnetar_common::boxed]
     pub async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
         self.run(move |topic| async move { Finder::of(&topic.base)?.find_by_time(unix_ms).await }.boxed())
             .await
     }
 
     /// No more entries; answers the last one. Durable before it returns.
+    #[magnetar_common::boxed]
     pub async fn terminate(&self) -> Result<Option<Position>, TopicError> {
         self.run(|topic| {
             async move {
@@ -144,6 +148,7 @@ impl Handle {
 
     /// Acknowledges everything for every subscription, durably, and lets go of all that is stored, whatever retention
     /// says. Space comes back as soon as the bookies have collected it.
+    #[magnetar_common::boxed]
     pub async fn truncate(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.truncate().boxed()).await
     }
@@ -159,6 +164,7 @@ impl Handle {
 
     /// Begins a compaction of everything that is durable by now, and returns; see [`Self::compaction_status`]. `Exists`
     /// while one is under way.
+    #[magnetar_common::boxed]
     pub async fn compact(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.compact().boxed()).await
     }
@@ -204,6 +210,7 @@ impl Handle {
     }
 
     /// Creates a durable subscription; `Exists` if it is there. Durable before it returns.
+    #[magnetar_common::boxed]
     pub async fn create_subscription(
         &self,
         name: &str,
@@ -240,6 +247,7 @@ impl Handle {
     }
 
     /// Deletes a subscription; `InUse` with consumers connected unless forced.
+    #[magnetar_common::boxed]
     pub async fn delete_subscription(&self, name: &str, force: bool) -> Result<(), TopicError> {
         let name = name.to_owned();
         self.run(move |topic| topic.delete_subscription(name, force).boxed()).await
@@ -280,12 +288,14 @@ impl Handle {
 
     /// Acknowledges these entries, wherever they are: delayed, at a consumer, or still to be read. Durable before it
     /// returns; an entry that is acknowledged already is fine. `Invalid`, and nothing is changed, if one does not exist.
+    #[magnetar_common::boxed]
     pub async fn skip_ids(&self, subscription: &str, ids: Vec<Position>) -> Result<(), TopicError> {
         let whole = |position| Acked { position, remaining: Vec::new(), batch_size: None };
         self.skip_messages(subscription, ids.into_iter().map(whole).collect()).await
     }
 
     /// The same, also for parts of batches.
+    #[magnetar_common::boxed]
     pub async fn skip_messages(&self, subscription: &str, ids: Vec<Acked>) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -296,6 +306,7 @@ impl Handle {
 
     /// Moves the consumer's subscription. Every consumer of it is sent away before this returns, and the new position is
     /// durable.
+    #[magnetar_common::boxed]
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
         self.run(move |topic| {
             async move {
@@ -309,12 +320,14 @@ impl Handle {
     }
 
     /// The same, for a subscription by its name.
+    #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| async move { topic.reset_cursor(&name, target).await }.boxed()).await
     }
 
     /// Acknowledges entries published more than `age_seconds` ago.
+    #[magnetar_common::boxed]
     pub async fn expire(&self, subscription: &str, age_seconds: u64) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -324,6 +337,7 @@ impl Handle {
     }
 
     /// Acknowledges entries up to this one, and it too if `included`.
+    #[magnetar_common::boxed]
     pub async fn expire_up_to(
         &self,
         subscription: &str,
@@ -344,6 +358,7 @@ impl Handle {
     }
 
     /// The n-th entry (from 1) of the backlog; `None` beyond its end.
+    #[magnetar_common::boxed]
     pub async fn peek(&self, subscription: &str, n: u64) -> Result<Option<PeekedEntry>, TopicError> {
         Ok(self.peek_as(subscription, n, Form::Pulsar).await?.map(peeked))
     }
@@ -377,6 +392,7 @@ impl Handle {
     }
 
     /// The last message that the consumer can read.
+    #[magnetar_common::boxed]
     pub async fn last_message_id(&self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
         self.run(move |topic| topic.last_message_id(key).boxed()).await
     }

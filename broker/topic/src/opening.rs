@@ -92,6 +92,7 @@ pub async fn open(env: TopicEnv, name: TopicName, purpose: Purpose) -> Result<Ha
 }
 
 /// Does the same as [`open`], but fails with [`TopicError::NotFound`] if one of the conditions does not hold.
+#[magnetar_common::boxed]
 pub async fn open_if(
     mut env: TopicEnv,
     name: TopicName,

@@ -18,6 +18,7 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 impl Handle {
     /// Terminates the topic, but lets its producers hear of that from the new layout. Java's client can drop a send without an
     /// answer, and wait for it for ever, when it closes a producer that has just been sent away or refused.
+    #[magnetar_common::boxed]
     pub async fn seal(&self) -> Result<(), TopicError> {
         let handle = self.clone();
         self.run(move |topic| {

@@ -63,6 +63,7 @@ impl Lane {
 
 impl Handle {
     /// Reads three entries, beside the topic's task.
+    #[magnetar_common::boxed]
     pub async fn timeline(&self) -> Result<Timeline, TopicError> {
         let looked = self.look(|topic| {
             let lanes = topic.subscriptions.lanes(topic.base.log.ledgers(), LANES_MAX);

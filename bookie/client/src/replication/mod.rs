@@ -112,6 +112,7 @@ pub struct AutoRecovery {
 impl AutoRecovery {
     /// Starts all of it for the bookie `me`, which should be serving. Must be called within a tokio runtime.
     /// `damaged` tells which entries the bookie itself has found damaged.
+    #[magnetar_common::boxed]
     pub async fn start(
         client: Client,
         me: BookieId,

@@ -20,6 +20,7 @@ pub struct Admitted {
 
 impl BrokerService {
     /// Admits a user's producer to a topic of this broker. The topic is created if its namespace allows auto-creation.
+    #[magnetar_common::boxed]
     pub async fn admit_producer(
         &self,
         name: &TopicName,
@@ -66,6 +67,7 @@ impl BrokerService {
     }
 
     /// Returns the schema's version. An unknown schema is added if the namespace lets clients do that.
+    #[magnetar_common::boxed]
     pub async fn register_schema(&self, topic: &TopicName, schema: &api::Schema) -> Result<u64, ClientError> {
         let rule = self.policies.schema_rule(topic).await?;
         if rule.auto_update {

@@ -96,6 +96,7 @@ impl Producer {
     /// The producer follows the topic: after a move or a broken connection it sends the entries without a receipt again, in order.
     /// A planned move stores each entry once. After a crash or a broken connection those entries can be stored twice. The producer
     /// closes if the topic refuses it, or after 30 s without progress.
+    #[magnetar_common::boxed]
     pub async fn open(
         service: &Arc<BrokerService>,
         topic: &TopicName,
@@ -108,6 +109,7 @@ impl Producer {
 
     /// Opens a producer on a loaded topic of this broker, for a client that looks topics up and resends by itself.
     /// The producer closes when the topic is unloaded.
+    #[magnetar_common::boxed]
     pub async fn attach(
         service: &Arc<BrokerService>,
         name: &TopicName,

@@ -178,6 +178,7 @@ pub struct LayoutFeed {
 impl LayoutFeed {
     /// `name` is `topic://…` or `persistent://…`, and finds a topic of either kind. With `create`, a missing one may come to be, of
     /// the kind that is named.
+    #[magnetar_common::boxed]
     pub async fn open(
         service: &Arc<BrokerService>,
         name: &TopicName,

@@ -41,6 +41,7 @@ pub struct Scalable {
 }
 
 /// Writes a new topic's record; the segments appear on first use. Any broker may.
+#[magnetar_common::boxed]
 pub async fn create(
     service: &BrokerService,
     topic: &TopicName,

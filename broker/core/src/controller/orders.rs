@@ -125,6 +125,7 @@ pub(super) async fn at_owner<F: Future<Output = Result<Value, ChangeError>>>(
 }
 
 /// For a segment that this broker serves.
+#[magnetar_common::boxed]
 pub async fn carry_out(
     service: &BrokerService,
     segment: &TopicName,

@@ -48,6 +48,7 @@ pub enum Request {
 }
 
 /// Has the controller of the scalable topic that a name is of do it.
+#[magnetar_common::boxed]
 pub async fn request(
     service: &Arc<BrokerService>,
     topic: &TopicName,
@@ -59,6 +60,7 @@ pub async fn request(
 }
 
 /// For a topic that this broker controls.
+#[magnetar_common::boxed]
 pub async fn serve(
     service: &Arc<BrokerService>,
     topic: &TopicName,

@@ -30,7 +30,8 @@ use crate::service::partitions::ChangeError;
 
 impl BrokerService {
     /// Deletes a tenant or a namespace. Without `force` the result is `NotEmpty` unless it is empty.
-    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), ChangeError> {
+    #[magnetar_common::boxed]
+    pub async fn delete<'a>(self: &'a Arc<Self>, target: &'a Target, force: bool) -> Result<(), ChangeError> {
         let mode = if force { Mode::Forced } else { Mode::IfEmpty };
         if !force && self.store.mark_of(target).await?.is_none() {
             // The mark would refuse the clients of a namespace that is going to stay.

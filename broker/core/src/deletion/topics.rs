@@ -48,14 +48,16 @@ impl BrokerService {
     }
 
     /// Deletes a plain topic at its owner, although clients are connected. A topic that does not exist is no error.
-    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
+    #[magnetar_common::boxed]
+    pub async fn delete_plain<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<(), ChangeError> {
         self.delete_at_owner(topic, "force=true", self.delete_topic(topic, true)).await
     }
 
     /// Deletes a partitioned topic. Without `force` nothing is deleted if any partition has a client.
-    pub async fn delete_partitioned(
-        self: &Arc<Self>,
-        topic: &TopicName,
+    #[magnetar_common::boxed]
+    pub async fn delete_partitioned<'a>(
+        self: &'a Arc<Self>,
+        topic: &'a TopicName,
         force: bool,
     ) -> Result<(), ChangeError> {
         let record = self.store.partitions(topic).await?.ok_or_else(|| LoadError::NotFound(topic.clone()))?;

@@ -119,6 +119,7 @@ impl NamespaceStore {
         self.create_partitioned_with(topic, &metadata, partitions_max, Some(policies)).await
     }
 
+    #[magnetar_common::boxed]
     async fn create_partitioned_with(
         &self,
         topic: &TopicName,

@@ -23,6 +23,7 @@ pub const THIS_BROKER: &str = "here";
 impl BrokerService {
     /// Those in use on any broker, sorted. An error if a live broker does not tell its own: a client takes a topic that is missing
     /// in the list for deleted.
+    #[magnetar_common::boxed]
     pub async fn non_persistent_topics(
         &self,
         namespace: &NamespaceName,

@@ -84,6 +84,7 @@ struct Subscription {
 }
 
 /// Raises the number of partitions. New ones get the durable subscriptions of partition 0, each from its beginning.
+#[magnetar_common::boxed]
 pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
     let partitions_max = service.config.max_partitions;
     let had = service.store.check_growth(topic, partitions, partitions_max).await?;
@@ -95,6 +96,7 @@ pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -
 }
 
 /// Creates those of the partitions that are not there, with what partition 0 has.
+#[magnetar_common::boxed]
 pub async fn create_missed(
     service: &BrokerService,
     topic: &TopicName,

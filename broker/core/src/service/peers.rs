@@ -126,6 +126,7 @@ impl PeerClient {
     ///
     /// A pooled connection can turn out to be closed after the request was written. A GET or HEAD is then sent once more. Any other
     /// request fails, because the other broker may have carried it out.
+    #[magnetar_common::boxed]
     pub async fn send(
         &self,
         url: &str,

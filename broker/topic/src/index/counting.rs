@@ -35,6 +35,7 @@ type Counted = BTreeMap<LedgerId, Indexes>;
 impl Handle {
     /// Indexes the topic unless it is, and follows its bounds until it closes. `NotReady` while another caller counts. Cancel-safe:
     /// the counting goes on.
+    #[magnetar_common::boxed]
     pub async fn index(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
         let known = self.look(|topic| match &topic.base.index {
             Some(index) => Ok(Ok(index.bounds.subscribe())),

@@ -71,6 +71,7 @@ enum Plan {
 
 impl Handle {
     /// See [`Self::index`].
+    #[magnetar_common::boxed]
     pub async fn index_reader(&self) -> Result<IndexReader, TopicError> {
         let bounds = self.index().await?;
         let place = self.look(|topic| {

@@ -41,6 +41,7 @@ struct Notes {
 
 impl IndexReader {
     /// Finds the first record that is of this time or later. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn first_since(&mut self, unix_ms: u64) -> Result<Option<Found>, TopicError> {
         let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
         let notes = self.topic().look(move |topic| topic.notes(unix_ms)).await?;
@@ -71,6 +72,7 @@ impl IndexReader {
     }
 
     /// Finds the first of the records with the latest time. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn latest(&mut self) -> Result<Option<Found>, TopicError> {
         let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
         let noted = self.topic().look(|topic| Ok((topic.time_max_ms(), topic.notes(0)?)));

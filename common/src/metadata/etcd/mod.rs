@@ -47,6 +47,7 @@ pub struct EtcdStore {
 impl EtcdStore {
     /// Connects to any member of the cluster; fails within about the limit when none answers. Must be called in a tokio
     /// runtime with time and network on.
+    #[crate::boxed]
     pub async fn connect(config: &EtcdConfig, clock: SharedClock) -> Result<Self> {
         let link = Link::connect(config, clock).await?;
         let (closed, runtime) = (Signal::new(), tokio::runtime::Handle::current());

@@ -49,6 +49,7 @@ fn is_being_handed_over(record: &[u8]) -> bool {
 
 impl Cluster {
     /// Takes a bundle that its owner hands over, and opens its topics. Returns when they are open, or after two seconds.
+    #[magnetar_common::boxed]
     pub async fn take_over(
         &self,
         namespace: &NamespaceName,

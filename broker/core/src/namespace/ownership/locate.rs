@@ -82,7 +82,8 @@ impl Cluster {
         is_heartbeat(topic) && (of(self.id()) || !self.directory.now().keys().any(|id| of(id)))
     }
 
-    async fn find(&self, topic: &TopicName, asked: Asked<'_>) -> Result<Located, StoreError> {
+    #[magnetar_common::boxed]
+    async fn find<'a>(&self, topic: &'a TopicName, asked: Asked<'a>) -> Result<Located, StoreError> {
         let end = self.clock.now() + LOCATE_MAX;
         loop {
             let (mut held, mut owners) = (self.table.changes(), self.owners.subscribe());

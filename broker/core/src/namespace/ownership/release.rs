@@ -51,6 +51,7 @@ impl Cluster {
     /// Closes the bundle's topics and hands it to the broker `destination`, or to one of its own choice, and sends the clients
     /// there. If that one does not take it the bundle is free, and clients look their topics up; with a destination that is
     /// an error. Lookups wait meanwhile.
+    #[magnetar_common::boxed]
     pub async fn unload(
         &self,
         namespace: &NamespaceName,

@@ -37,6 +37,7 @@ pub(super) fn existing(topic: &TopicName) -> Conditions {
 impl TopicRegistry {
     /// Returns how many partitions clients shall see, which is 0 for a plain topic. With `create`, a missing topic gets its
     /// partitioned-topic record here if that is what its first use creates.
+    #[magnetar_common::boxed]
     pub async fn partitions_for_use(&self, topic: &TopicName, create: bool) -> Result<u32, LoadError> {
         let (policies, _) = self.policies(topic).await?;
         if topic.form() == Form::Scalable {

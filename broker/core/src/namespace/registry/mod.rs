@@ -308,9 +308,10 @@ impl TopicRegistry {
     }
 
     /// Checks whether the topic may be loaded, then loads it on the condition that what was checked still holds.
-    async fn load_admitted(
-        self: &Arc<Self>,
-        topic: &TopicName,
+    #[magnetar_common::boxed]
+    async fn load_admitted<'a>(
+        self: &'a Arc<Self>,
+        topic: &'a TopicName,
         purpose: Purpose,
         intent: Intent,
     ) -> Result<Handle, LoadError> {
