@@ -97,3 +97,8 @@ fn policies_apply_to_the_producers_of_every_protocol() -> Result<()> {
 fn a_broker_relays_messages_to_the_owner_of_their_topic() -> Result<()> {
     run("relay", etcd::program().map(drop))
 }
+
+#[test]
+fn entries_that_expand_are_converted_within_limits() -> Result<()> {
+    run("conversion", Ok(()))
+}
