@@ -128,7 +128,7 @@ impl SchemaRegistry {
             check_new(strategy, &self.compared(topic, &view, strategy).await?, schema)?;
             let next = view.versions.next;
             if let Some(store) = self.limits.as_ref().filter(|_| next == 0) {
-                store.check_room_for_schema(topic).await?;
+                store.check_room_for_name(topic).await?;
             }
             let record =
                 SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };

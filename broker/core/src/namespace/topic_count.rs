@@ -2,7 +2,7 @@
 //!
 //! Each partition and each segment counts as one topic. The namespace's own policy counts as Pulsar does. The limit of a cluster, a
 //! tenant or a resource group also counts what a client could otherwise create without end: topics with the name of a system topic,
-//! and schemas that have no persistent topic.
+//! and names that have schemas or policies but no persistent topic.
 
 use std::collections::HashSet;
 
@@ -16,6 +16,7 @@ use super::error::StoreError;
 use super::schemas::SCHEMAS;
 use super::store::NamespaceStore;
 use super::topic_list;
+use super::topic_policies::TOPIC_POLICIES;
 use crate::scalable::Record;
 
 impl NamespaceStore {
@@ -24,13 +25,13 @@ impl NamespaceStore {
         self.check_topic_count(namespace, None, more).await
     }
 
-    /// Does the same for the creation of `topic`, which takes the place of a schema that was uploaded for it.
+    /// Does the same for the creation of `topic`, which takes the place of the schemas and policies that were stored for it.
     pub(crate) async fn check_room_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
         self.check_topic_count(topic.namespace(), Some(topic), more).await
     }
 
-    /// Checks that the namespace has room for the first schema of a name that has no persistent topic.
-    pub(super) async fn check_room_for_schema(&self, topic: &TopicName) -> Result<(), StoreError> {
+    /// Checks that the namespace has room for the first schema or policy of a name that has no persistent topic.
+    pub(super) async fn check_room_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
         let (_, ceiling) = self.topic_limits(topic.namespace()).await?;
         if ceiling.is_none() || self.has_persistent_topic(topic).await? {
             return Ok(());
@@ -78,22 +79,27 @@ impl NamespaceStore {
         let regular =
             topics.iter().filter(|topic| ceiling.is_some() || !topic_list::is_system(topic)).count();
         let count = regular as u64 + scalable.values().sum::<u64>();
-        let mut schemas = HashSet::new();
+        let mut reserved = HashSet::new();
         if ceiling.is_some() {
-            schemas.extend(self.records.names(&format!("{SCHEMAS}/{namespace}")).await?);
+            reserved.extend(self.records.names(&format!("{SCHEMAS}/{namespace}")).await?);
+            for domain in [Domain::Persistent, Domain::NonPersistent] {
+                reserved.extend(
+                    self.records.names(&format!("{TOPIC_POLICIES}/{namespace}/{}", domain.as_str())).await?,
+                );
+            }
             for topic in topics.iter().chain(scalable.keys()).chain(created) {
-                schemas.remove(&encode(topic.whole().local()));
+                reserved.remove(&encode(topic.whole().local()));
             }
         }
-        if count + schemas.len() as u64 + u64::from(more) <= max {
+        if count + reserved.len() as u64 + u64::from(more) <= max {
             return Ok(());
         }
-        let schemas = match schemas.len() {
+        let reserved = match reserved.len() {
             0 => String::new(),
-            count => format!(" and {count} schemas without a topic,"),
+            count => format!(" and {count} names with only schemas or policies,"),
         };
         Err(StoreError::Invalid(format!(
-            "namespace {namespace} has {count} topics{schemas} and may have {max}; delete some, or raise maxTopicsPerNamespace"
+            "namespace {namespace} has {count} topics{reserved} and may have {max}; delete some, or raise maxTopicsPerNamespace"
         )))
     }
 }

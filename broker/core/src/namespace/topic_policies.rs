@@ -42,6 +42,9 @@ impl NamespaceStore {
             };
             change(&mut record);
             record.retain(|_, value| !value.is_null());
+            if found.is_none() && !record.is_empty() {
+                self.check_room_for_name(topic).await?;
+            }
             let expect = found.map_or(Expect::Missing, |value| Expect::Version(value.version));
             let written = match (record.is_empty(), expect) {
                 (true, Expect::Missing) => return Ok(()),
