@@ -4,6 +4,8 @@
 //! [`BrokerService`] that it puts together.
 
 mod accept;
+#[cfg(test)]
+mod conformance;
 mod http;
 mod ports;
 mod protocols;
