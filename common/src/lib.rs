@@ -35,6 +35,9 @@ pub mod usage;
 /// everything that it awaits or spawns. Use this attribute on a large function that other crates call. Each call
 /// allocates, so do not use it on the path of a message. A lifetime in `self: &Arc<Self>` or in `Type<'_>` must be named,
 /// and another reference parameter must have the same lifetime.
+///
+/// The attribute is for this workspace only, and is not part of the released interface.
+#[doc(hidden)]
 pub use async_recursion::async_recursion as boxed;
 pub use environment::Environment;
 pub use magnetar_proto_base::ids;
