@@ -2,10 +2,12 @@
 //!
 //! Each payer has an account with a fixed share of the limit. The rules are:
 //!
-//! 1. A request waits only for requests of its own account.
+//! 1. A request waits for the requests of its own account when that account exceeds its share.
 //! 2. The oldest incomplete request of an account may exceed the share. Otherwise half-received requests could fill the account
 //!    and wait for each other forever.
-//! 3. When all accounts together exceed the limit, the largest account loses a request. Accounts without a tenant lose theirs first.
+//! 3. When tenants together hold half of the limit, those above an even part of that half take turns, oldest request first. Rule 4
+//!    closes connections, which makes clients resend messages, so busy but healthy tenants must not get that far.
+//! 4. When all accounts together exceed the limit, the largest account loses a request. Accounts without a tenant lose theirs first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,6 +22,9 @@ const SHARES: usize = 4;
 
 /// The oldest request of a full account is evicted after it has kept the others waiting for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Requests stop taking turns when none has arrived or been handled for this long. Stalled tenants therefore delay others no longer.
+const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The owner of an account.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +60,8 @@ pub(super) struct Accounts {
     /// An account exists while it has requests.
     accounts: HashMap<Payer, Account>,
     evictions: Vec<Eviction>,
+    /// The time since which requests have waited for their turn without any request arriving in full or being removed.
+    turns_stalled_since: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -67,6 +74,12 @@ struct Account {
     blocking: Option<(RequestId, Duration)>,
     /// Notified when a waiting request may be able to continue.
     changed: Arc<Notify>,
+}
+
+impl Account {
+    fn oldest_incomplete(&self) -> Option<RequestId> {
+        self.requests.iter().find(|(_, request)| !request.is_complete).map(|(id, _)| *id)
+    }
 }
 
 struct Request {
@@ -96,7 +109,14 @@ pub(super) enum Growth {
 
 impl Accounts {
     pub(super) fn new(limit: usize) -> Self {
-        Self { limit, used: 0, next_id: 0, accounts: HashMap::new(), evictions: Vec::new() }
+        Self {
+            limit,
+            used: 0,
+            next_id: 0,
+            accounts: HashMap::new(),
+            evictions: Vec::new(),
+            turns_stalled_since: None,
+        }
     }
 
     pub(super) fn used(&self) -> usize {
@@ -115,6 +135,41 @@ impl Accounts {
     /// Records that `bytes` of the request have arrived, and decides whether more may be read.
     pub(super) fn grow(&mut self, payer: &Payer, id: RequestId, bytes: usize, now: Duration) -> Growth {
         self.resize(payer, id, bytes);
+        match self.check_share(payer, id, now) {
+            Growth::Granted if !self.has_turn(payer, id) => {
+                let until = *self.turns_stalled_since.get_or_insert(now) + TURN_TIMEOUT;
+                if now < until { Growth::Wait { until } } else { Growth::Granted }
+            }
+            growth => growth,
+        }
+    }
+
+    /// Applies rule 3. Roles are exempt from it, because their requests are the first to be evicted.
+    fn has_turn(&self, payer: &Payer, id: RequestId) -> bool {
+        let half = self.limit / 2;
+        if self.used <= half || matches!(payer, Payer::Principal(_)) {
+            return true;
+        }
+        let tenants = || self.accounts.iter().filter(|(payer, _)| !matches!(payer, Payer::Principal(_)));
+        let held: usize = tenants().map(|(_, account)| account.used).sum();
+        if held <= half || self.accounts[payer].used <= half / tenants().count() {
+            return true;
+        }
+        // A complete request that is not throttled is freed as soon as storage accepts it.
+        let unthrottled = tenants().filter(|(payer, _)| matches!(payer, Payer::Tenant(_)));
+        let being_stored: usize = unthrottled.map(|(_, account)| account.complete).sum();
+        let able = tenants().filter(|(_, account)| account.complete <= self.limit / SHARES);
+        being_stored <= half && able.filter_map(|(_, account)| account.oldest_incomplete()).min() == Some(id)
+    }
+
+    fn wake_for_next_turn(&mut self) {
+        if self.turns_stalled_since.take().is_some() {
+            self.accounts.values().for_each(|account| account.changed.notify_waiters());
+        }
+    }
+
+    /// Applies rules 1 and 2.
+    fn check_share(&mut self, payer: &Payer, id: RequestId, now: Duration) -> Growth {
         let share = self.limit / SHARES;
         loop {
             let Some(account) =
@@ -131,8 +186,7 @@ impl Accounts {
                 account.blocking = None;
                 return Growth::Wait { until: now + STALL_TIMEOUT };
             }
-            let oldest = account.requests.iter().find(|(_, request)| !request.is_complete);
-            let Some((&oldest, _)) = oldest.filter(|(oldest, _)| **oldest != id) else {
+            let Some(oldest) = account.oldest_incomplete().filter(|oldest| *oldest != id) else {
                 return Growth::Granted;
             };
             let since =
@@ -156,6 +210,7 @@ impl Accounts {
         request.evict.take_if(|_| !is_evictable);
         account.complete += request.bytes;
         account.changed.notify_waiters();
+        self.wake_for_next_turn();
     }
 
     /// Frees the memory of a request. Does nothing if the request was evicted.
@@ -216,6 +271,7 @@ impl Accounts {
         if account.requests.is_empty() {
             self.accounts.remove(payer);
         }
+        self.wake_for_next_turn();
         Some(request)
     }
 }
@@ -300,6 +356,56 @@ mod tests {
     #[test]
     fn a_request_larger_than_the_limit_is_received_if_no_other_account_needs_memory() {
         assert_eq!(receive(&mut accounts(), &tenant("a"), 10 * SHARES * SHARE).1, Growth::Granted);
+    }
+
+    #[test]
+    fn stalled_tenants_delay_a_large_request_of_another_only_until_the_turn_timeout() {
+        let mut accounts = accounts();
+        receive(&mut accounts, &tenant("a"), SHARE);
+        receive(&mut accounts, &tenant("b"), SHARE);
+        let other = tenant("other");
+        let (id, growth) = receive(&mut accounts, &other, SHARE / 2);
+        assert_eq!(growth, Growth::Granted);
+        assert_eq!(accounts.grow(&other, id, SHARE, START), Growth::Wait { until: TURN_TIMEOUT });
+        assert_eq!(accounts.grow(&other, id, SHARE, TURN_TIMEOUT), Growth::Granted);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        /// Together the requests are many times the limit. Storage handles one complete request in every `slowness` rounds.
+        #[test]
+        fn healthy_tenants_wait_and_are_never_evicted(tenants in 2..30_usize, slowness in 1..200_usize) {
+            const SIZE: usize = 5_000;
+            const STEP: usize = 50;
+            let mut accounts = Accounts::new(64_000);
+            let mut open = Vec::new();
+            for number in 0..4 * tenants {
+                let payer = tenant(&(number % tenants).to_string());
+                open.push((accounts.begin(&payer, Arc::new(|| ())).0, payer, 0));
+            }
+            let mut complete = std::collections::VecDeque::new();
+            for round in 1..100_000 {
+                open.retain_mut(|(id, payer, arrived)| {
+                    if accounts.grow(payer, *id, *arrived, START) == Growth::Granted {
+                        *arrived += STEP;
+                    }
+                    if *arrived == SIZE {
+                        accounts.complete(payer, *id, SIZE, true);
+                        complete.push_back((*id, payer.clone()));
+                    }
+                    *arrived < SIZE
+                });
+                if round % slowness == 0 && let Some((id, payer)) = complete.pop_front() {
+                    accounts.remove(&payer, id);
+                }
+                prop_assert_eq!(evicted(&mut accounts), []);
+                if open.is_empty() {
+                    break;
+                }
+            }
+            prop_assert!(open.is_empty());
+        }
     }
 
     proptest! {
