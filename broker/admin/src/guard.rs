@@ -56,7 +56,11 @@ async fn pass(
     let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
     let is_read = head.method.is_safe();
     head.extensions.insert(caller.clone());
-    let payer = Payer::new(admitted.as_ref().and_then(|admitted| admitted.permit.tenant()), &caller);
+    let permit = admitted.as_ref().map(|admitted| &admitted.permit);
+    let payer = match permit.and_then(Permit::produced_topic).filter(|_| need == Need::Publish) {
+        Some(topic) => service.payer_of_message(topic).await,
+        None => Payer::new(permit.and_then(Permit::tenant), &caller),
+    };
     let handling = request_body::run_charged(service, payer, Request::from_parts(head, body), next);
     let Some(Admitted { session, permit }) = admitted else { return Ok(handling.await) };
     let response = if is_read {

@@ -309,7 +309,7 @@ async fn payer(context: &Context, mut head: Bytes) -> Payer {
     if let Some(topic) = name.and_then(|name| context.topic(name.as_str()).ok())
         && context.check_topic(&topic, Use::Produce).await.is_ok()
     {
-        return Payer::new(Some(topic.namespace().tenant()), context.session.caller());
+        return context.service.payer_of_message(&topic).await;
     }
     Payer::new(None, context.session.caller())
 }

@@ -6,9 +6,11 @@ use std::collections::HashMap;
 
 use magnetar_broker_topic::Handle;
 use magnetar_common::budget::ByteBudget;
+use magnetar_common::topic_name::TopicName;
 use parking_lot::RwLock;
 
 use super::BrokerService;
+use crate::session::Payer;
 
 /// A tenant's budget is this part of the one that all topics without a rate share.
 const PART: usize = 4;
@@ -18,6 +20,16 @@ const PART: usize = 4;
 pub(super) struct LimitedBudgets(RwLock<HashMap<String, ByteBudget>>);
 
 impl BrokerService {
+    /// Returns who pays for receiving a message to a topic of any broker. The caller has checked the client's permission.
+    pub async fn payer_of_message(&self, topic: &TopicName) -> Payer {
+        // The publish itself reports policies that cannot be read.
+        let is_throttled = self.policies.of(topic).await.is_ok_and(|policies| {
+            policies.publish_rate.is_limited()
+                || policies.resource_groups.iter().any(|group| group.publish.is_limited())
+        });
+        Payer::of_message(topic.namespace().tenant(), is_throttled)
+    }
+
     pub fn budget_for(&self, topic: &Handle) -> ByteBudget {
         if !topic.is_limited() {
             return self.publish_budget.clone();

@@ -31,6 +31,8 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum Payer {
     /// A tenant in which the client has the permission that the request needs. A name that a client merely claims is not enough.
     Tenant(Arc<str>),
+    /// A tenant's messages to topics that have a publish rate. They can wait for long, and must not delay its other requests.
+    Throttled(Arc<str>),
     /// The client's role, which pays for every other request.
     Principal(Arc<str>),
 }
@@ -42,6 +44,11 @@ impl Payer {
             Some(tenant) => Self::Tenant(tenant.into()),
             None => Self::Principal(caller.principal().unwrap_or_default().into()),
         }
+    }
+
+    /// Returns the payer of a message to a topic of this tenant, for which the client's permission was checked.
+    pub fn of_message(tenant: &str, is_throttled: bool) -> Self {
+        if is_throttled { Self::Throttled(tenant.into()) } else { Self::Tenant(tenant.into()) }
     }
 }
 
@@ -158,8 +165,9 @@ impl Accounts {
         // A complete request that is not throttled is freed as soon as storage accepts it.
         let unthrottled = tenants().filter(|(payer, _)| matches!(payer, Payer::Tenant(_)));
         let being_stored: usize = unthrottled.map(|(_, account)| account.complete).sum();
-        let able = tenants().filter(|(_, account)| account.complete <= self.limit / SHARES);
-        being_stored <= half && able.filter_map(|(_, account)| account.oldest_incomplete()).min() == Some(id)
+        let share = self.limit / SHARES;
+        let able = tenants().filter(|(_, account)| account.complete <= share);
+        being_stored <= share && able.filter_map(|(_, account)| account.oldest_incomplete()).min() == Some(id)
     }
 
     fn wake_for_next_turn(&mut self) {

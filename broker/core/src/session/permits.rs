@@ -9,11 +9,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
+use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Session;
-use crate::access::{Denied, Permission, Subscriptions};
+use crate::access::{Denied, Permission, Scope, Subscriptions};
 
 /// Delay between a change of policies and the check of permits, so that a burst of changes causes one check.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -26,6 +27,14 @@ impl Permit {
     /// Returns the tenant to which the first permission applies.
     pub fn tenant(&self) -> Option<&str> {
         self.0.as_ref()?.first()?.tenant()
+    }
+
+    /// Returns the topic that a producer's permit names.
+    pub fn produced_topic(&self) -> Option<&TopicName> {
+        match self.0.as_ref()?.first()? {
+            Permission::Produce(Scope::Topic(topic)) => Some(topic),
+            _ => None,
+        }
     }
 
     /// Returns the subscription that a consumer's permit names.

@@ -26,7 +26,9 @@ pub(super) fn incomplete(buffer: &[u8], frame_bytes_max: usize) -> Option<usize>
 pub(super) fn payer(context: &Context, buffer: &[u8]) -> Payer {
     match producer_id(buffer).map(|id| context.sessions.find(Kind::Producer, id)) {
         // A topic's name begins with `domain://tenant/`.
-        Some(Found::Ready(topic)) => Payer::new(topic.name().split('/').nth(2), &context.caller),
+        Some(Found::Ready(topic)) => {
+            Payer::of_message(topic.name().split('/').nth(2).unwrap_or_default(), topic.is_limited())
+        }
         _ => Payer::new(None, &context.caller),
     }
 }

@@ -194,6 +194,26 @@ pub(super) async fn throttled_requests_are_charged_and_delay_no_other_tenant<D: 
     site.stop().await;
 }
 
+pub(super) async fn a_throttled_topic_delays_no_other_topic_of_its_tenant<D: Driver>() {
+    const FREE: &str = "acme/shop/free";
+    let site = with_little_memory().await;
+    site.admin("PUT", &format!("persistent/{FREE}"), json!({})).await;
+    site.admin("POST", &format!("persistent/{ACME}/publishRate"), json!({ "publishThrottlingRateInMsg": 1 }))
+        .await;
+    settle().await;
+    let mut throttled = Vec::new();
+    for _ in 0..CROWD {
+        throttled.push(site.producer::<D>("root", ACME).await);
+    }
+    for client in &mut throttled {
+        let end = send_all_but_the_end(client, ACME);
+        client.wire().send(&[end]);
+    }
+    until(|| site.charged() > SHARE_BYTES).await;
+    assert_large_message_passes::<D>(&site, "root", FREE).await;
+    site.stop().await;
+}
+
 pub(super) async fn a_slow_reader_delays_nobody_and_loses_nothing<D: Driver>() {
     let site = Site::start().await;
     let mut producer: D = site.producer("acme", ACME).await;
