@@ -80,6 +80,22 @@ class Producers(Case):
             self.assertIn(answer.status, (400, 412))
         self.assertEqual(self.stats(topic)["msgInCounter"], 1)
 
+    def test_messages_that_a_backlog_quota_refuses_are_not_stored(self):
+        namespace = self.namespace("quota")
+        topic = f"{namespace}/t"
+        self.on.text(f"/admin/v2/namespaces/{namespace}/backlogQuota", {"limitSize": 5_000, "policy": "producer_exception"})
+        self.on.client.subscribe(topic, "s").close()
+        codes = []
+
+        def is_refused():
+            answer = json.load(self.post(topic, {"messages": [{"payload": "x" * 100}] * 6_000}))
+            codes.extend(result["errorCode"] for result in answer["messagePublishResults"])
+            return any(codes)
+
+        # The quota is checked at intervals, so the requests follow each other without a pause.
+        self.assertTrue(any(is_refused() for _ in range(1_000)))
+        self.assertEqual(self.stats(topic)["msgInCounter"], codes.count(0))
+
     def test_a_refused_message_over_http_leaves_the_others_in_order(self):
         topic = f"{self.namespace('sizes')}/t"
         self.on.admin(f"topics create {topic}")

@@ -94,8 +94,8 @@ impl Producer {
     /// Opens a producer on a topic of any broker. The topic is created if its namespace allows auto-creation.
     ///
     /// The producer follows the topic: after a move or a broken connection it sends the entries without a receipt again, in order.
-    /// A planned move stores each entry once. After a crash or a broken connection those entries can be stored twice. The producer
-    /// closes if the topic refuses it, or after 30 s without progress.
+    /// A planned move stores each entry once. After a crash or a broken connection those entries can be stored twice, or be stored
+    /// although the topic refuses them the second time. The producer closes if the topic refuses it, or after 30 s without progress.
     #[magnetar_common::boxed]
     pub async fn open(
         service: &Arc<BrokerService>,

@@ -18,7 +18,7 @@ pub(super) enum Interruption {
     Refused { sequence_id: u64, error: TopicError },
     /// The protocol handler refused a message, and has sent the error.
     Reported,
-    /// A new policy does not allow the producer. Its client learns the reason when it reconnects.
+    /// A policy or a quota does not allow the producer. Its client learns the reason when it reconnects.
     Forbidden,
 }
 
@@ -35,6 +35,15 @@ impl Handle {
 }
 
 impl Publishing {
+    /// Disconnects every producer once it has its receipts, so that it resends nothing that was stored. Producers that wait for
+    /// exclusive access get the error.
+    pub(crate) fn interrupt_all(&mut self, error: &TopicError) {
+        self.producers.refuse_waiting(error);
+        for key in Vec::from_iter(self.producers.iter_mut().map(|producer| producer.key)) {
+            self.interrupt(key, Interruption::Forbidden);
+        }
+    }
+
     pub(super) fn interrupt(&mut self, key: ProducerKey, interruption: Interruption) {
         let Some(producer) = self.producers.get_mut(key) else { return };
         producer.interruption.get_or_insert(interruption);

@@ -91,7 +91,7 @@ impl Upkeep {
     fn send_producers_away(&mut self, breach: Breach, rooms: &mut Rooms<'_>) {
         if self.breach.replace(breach).is_none() {
             tracing::warn!(topic = %rooms.base.name, ?breach, "the backlog exceeds its quota: producers are sent away");
-            rooms.publishing.send_away(&breach.error());
+            rooms.publishing.interrupt_all(&breach.error());
         }
     }
 }
