@@ -20,12 +20,9 @@ use tokio::task::JoinHandle;
 use super::attachment::{Attachment, Incarnation};
 use super::producer::Events;
 use super::retry::{PROGRESS_TIMEOUT, RETRY_DELAY_MIN, with_retries};
+use super::window::{WINDOW_BYTES_MAX, Window};
 use super::{ClientError, ProducerEvent, ProducerOptions, Stored};
 use crate::service::BrokerService;
-
-/// The bytes that one producer keeps. A throttled topic buffers twice as much before its broker stops reading the connection, so
-/// one throttled producer does not delay the others on a relay connection.
-const WINDOW_BYTES: usize = 1 << 20;
 
 /// The longest wait for the owner to confirm that the producer has left.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +41,7 @@ struct Shared {
     options: ProducerOptions,
     events: Events,
     kept: Mutex<Kept>,
-    /// Wakes the task when an entry is added.
+    /// Wakes the task when an entry is added or the window opens.
     added: Notify,
 }
 
@@ -54,6 +51,8 @@ struct Kept {
     /// The number of the oldest entry.
     first: u64,
     entries: VecDeque<KeptEntry>,
+    /// Limits the entries that are sent over the current attachment.
+    window: Window,
     /// The time of the last outcome, or of the send that followed an idle period.
     progress_at: Duration,
     /// The reason why the producer has closed.
@@ -91,7 +90,7 @@ impl Following {
         let joined = shared.join(&mut incarnation).await?;
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(Arc::clone(&shared).run(joined, incarnation, stopped));
-        Ok(Following { shared, window: ByteBudget::new(WINDOW_BYTES), stop, task })
+        Ok(Following { shared, window: ByteBudget::new(WINDOW_BYTES_MAX), stop, task })
     }
 
     pub(super) async fn send(&mut self, tag: u64, bytes: Bytes) {
@@ -184,9 +183,13 @@ impl Shared {
 
     /// Sends all kept entries from the oldest on, and then each new one.
     async fn transmit(&self, attachment: &mut Attachment) -> Infallible {
-        let mut next = self.kept.lock().first;
+        let mut next = {
+            let mut kept = self.kept.lock();
+            kept.window = Window::default();
+            kept.first
+        };
         loop {
-            let Some(bytes) = self.entry(next) else {
+            let Some(bytes) = self.begin_send(next) else {
                 self.added.notified().await;
                 continue;
             };
@@ -228,10 +231,13 @@ impl Shared {
         self.kept.lock().entries.is_empty()
     }
 
-    fn entry(&self, number: u64) -> Option<Bytes> {
-        let kept = self.kept.lock();
+    /// Returns the entry with this number, if it exists and the window has room for it.
+    fn begin_send(&self, number: u64) -> Option<Bytes> {
+        let mut kept = self.kept.lock();
         let at = number.checked_sub(kept.first).expect("an entry has no outcome before it is sent");
-        kept.entries.get(at as usize).map(|entry| entry.bytes.clone())
+        let bytes = kept.entries.get(at as usize).filter(|_| kept.window.is_open())?.bytes.clone();
+        kept.window.on_send(bytes.len() + PUBLISH_COST_BYTES, self.service.clock.now());
+        Some(bytes)
     }
 
     fn finish(&self, number: u64, result: Result<Stored, ClientError>) {
@@ -239,7 +245,12 @@ impl Shared {
         assert_eq!(number, kept.first, "outcomes arrive in the order of the sends");
         let entry = kept.entries.pop_front().expect("an outcome belongs to a kept entry");
         kept.first += 1;
-        kept.progress_at = self.service.clock.now();
+        let now = self.service.clock.now();
+        kept.progress_at = now;
+        if !kept.window.is_open() {
+            self.added.notify_one();
+        }
+        kept.window.on_outcome(now);
         self.report(ProducerEvent::Outcome { tag: entry.tag, result });
     }
 

@@ -16,6 +16,7 @@ mod relay;
 mod retry;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub use admission::Admitted;
 pub use batch_writer::BatchWriter;
