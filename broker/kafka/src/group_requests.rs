@@ -163,8 +163,13 @@ impl Context {
             let topics = self.visible_topics(&join.topic_names()).await;
             join.topics = Some(topics.map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress))?);
         }
-        let admission = self.admit_member(&coordinator, &group, &join.who, &join.topic_names()).await?;
-        Ok(coordinator.join(group, join, admission).await?)
+        let admission = self.admit_member(&coordinator, &group, &join.who, &join.topic_names()).await;
+        let is_refused = admission.as_ref().is_err_and(|refusal| refusal.code == Code::GroupMaxSizeReached);
+        if is_refused && !join.who.member.is_empty() {
+            // Otherwise the rebalance would wait for this member id until its session ends.
+            coordinator.leave(group.clone(), vec![join.who.clone()]).await?;
+        }
+        Ok(coordinator.join(group, join, admission?).await?)
     }
 
     pub(super) async fn sync_group(

@@ -125,6 +125,20 @@ class Counts(unittest.TestCase):
         self.assertEqual([self.join("m", "members", EAGER) for _ in range(3)], [True, True, False])
         self.assertFalse(self.join("m", "members", CONSUMER))
 
+    def test_a_refused_member_does_not_hold_up_the_rebalance_of_the_others(self):
+        self.limit("crowded", "maxConsumersPerSubscription", 2)
+        settings = EAGER | {"session_timeout_ms": 280_000}
+        consumers = [self.on.consumer("crowd", **settings) for _ in range(6)]
+        for consumer in consumers:
+            consumer.subscribe(["crowded"])
+
+        def assigned():
+            for consumer in consumers:
+                consumer.poll(0.01)
+            return sum(len(consumer.assignment()) for consumer in consumers) == 8
+
+        wait_for(assigned)
+
 
 class CommitsCount(unittest.TestCase):
     def test_a_group_with_offsets_counts_as_a_subscription_until_it_is_deleted(self):
