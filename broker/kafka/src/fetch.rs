@@ -90,7 +90,9 @@ impl Fetching {
             return Ok((fetch::answer(header, Code::FetchSessionIdNotFound, &[]), None));
         }
         let (clock, size) = (&context.service.clock, |bytes: i32| bytes.max(0).unsigned_abs() as usize);
-        let deadline = clock.now() + Duration::from_millis(size(request.max_wait_ms) as u64).min(WAIT_MAX);
+        // The client renews its credentials with a request that waits behind this one.
+        let wait_max = context.session.time_left().map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
+        let deadline = clock.now() + Duration::from_millis(size(request.max_wait_ms) as u64).min(wait_max);
         let mut parts = self.parts(context, &request).await;
         let mut gathered = Gathered {
             bytes: 0,

@@ -34,6 +34,11 @@ class Sessions(unittest.TestCase):
     def test_a_connection_is_closed_when_its_token_has_expired(self):
         self.assertIsNone(self.logged_in(self.on.token_of("shop", "--expires-in 4s")).answer())
 
+    def test_a_waiting_fetch_is_answered_in_time_for_the_client_to_renew_its_token(self):
+        peer = self.logged_in(self.on.token_of("shop", "--expires-in 5s"))
+        partition = struct.pack(">ih6siiqi", 1, 6, b"orders", 1, 0, 0, 1 << 20)
+        self.assertIsNotNone(peer.ask(frame(1, 4, struct.pack(">iiiib", -1, 30_000, 1, 1 << 20, 0) + partition)))
+
     @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "takes a minute")
     def test_a_connection_is_closed_when_its_key_is_removed(self):
         peer = self.logged_in(self.on.token_of("shop"))
