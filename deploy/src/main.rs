@@ -7,6 +7,7 @@
 //! 11 MB instead of 25 MB of idle resident memory and two thirds of the peak.
 
 mod admin;
+mod allocator;
 mod bookie;
 mod broker;
 mod cli;

@@ -26,6 +26,7 @@ impl Args {
     pub(super) fn apply(&self) {
         self.memory.into_iter().for_each(memory::set_limit);
         if memory::limit() < memory::COMFORTABLE_BYTES {
+            crate::allocator::release_large_buffers();
             let (mib, comfortable) = (memory::limit() >> 20, memory::COMFORTABLE_BYTES >> 20);
             tracing::warn!(
                 "only {mib} MiB of memory: buffers and caches are smaller than usual; {comfortable} MiB are enough for all"

@@ -5,9 +5,10 @@ import socket
 import struct
 import urllib.parse
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 
 import pulsar
-from site_of_kafka import SOON, Case, receive, values
+from site_of_kafka import SOON, Case, Site, receive, values, wait_for
 from wire import Peer, frame
 
 LARGE = bytes(20_000_000)
@@ -32,14 +33,15 @@ def fetch(topic):
     return frame(1, 4, struct.pack(">iiiib", -1, 10_000, 1, 1 << 20, 0) + partition)
 
 
+def resident_mib(on):
+    status = pathlib.Path(f"/proc/{on.process.pid}/status").read_text()
+    return int(status.split("RssAnon:")[1].split()[0]) >> 10
+
+
 class Conversion(Case):
     def connect(self, url):
         address = urllib.parse.urlsplit(url)
         return self.enterContext(socket.create_connection((address.hostname, address.port), SOON))
-
-    def resident_mib(self):
-        status = pathlib.Path(f"/proc/{self.on.process.pid}/status").read_text()
-        return int(status.split("RssAnon:")[1].split()[0]) >> 10
 
     def publish_batch(self, topic, plain, count):
         """Publishes a batch that no client library would make."""
@@ -72,12 +74,12 @@ class Conversion(Case):
         self.on.send("large", [LARGE], compression_type=pulsar.CompressionType.ZSTD)
         path = "/admin/v2/persistent/public/default/large-partition-0/examinemessage"
         self.assertTrue(self.on.open(path).read() == LARGE)
-        before = self.resident_mib()
+        before = resident_mib(self.on)
         for _ in range(10):
             link = self.connect(self.on.http)
             link.sendall(f"GET {path} HTTP/1.1\r\nHost: {self.on.http.split('//')[1]}\r\n\r\n".encode())
             self.assertEqual(link.recv(12), b"HTTP/1.1 200")
-        self.assertLess(self.resident_mib() - before, 100)
+        self.assertLess(resident_mib(self.on) - before, 100)
 
         self.on.create("ordinary")
         self.on.send("ordinary", ["a", "b"], batch=2, compression_type=pulsar.CompressionType.LZ4)
@@ -86,14 +88,14 @@ class Conversion(Case):
     def test_unread_fetches_share_one_copy(self):
         self.on.create("fetched")
         self.on.send("fetched", [LARGE], compression_type=pulsar.CompressionType.ZSTD)
-        before = self.resident_mib()
+        before = resident_mib(self.on)
         for _ in range(10):
             peer = Peer(self.on)
             self.addCleanup(peer.socket.close)
             self.addCleanup(peer.answers.close)
             peer.socket.sendall(fetch("fetched"))
             self.assertGreater(int.from_bytes(peer.socket.recv(4)), len(LARGE))
-        self.assertLess(self.resident_mib() - before, 100)
+        self.assertLess(resident_mib(self.on) - before, 100)
 
     def test_large_compressed_kafka_batches_reach_pulsar_and_browse_in_order(self):
         self.on.create("zstd")
@@ -103,3 +105,14 @@ class Conversion(Case):
         consumer = self.on.client.subscribe("zstd", "s", initial_position=pulsar.InitialPosition.Earliest)
         self.assertTrue([message.data() for message in receive(consumer, 3)] == sent)
         self.assertEqual([message["size"] for message in self.on.browse("zstd")], [len(value) for value in sent])
+
+    def test_a_broker_with_little_memory_returns_the_buffers_of_large_conversions(self):
+        on = self.enterContext(Site()).broker("standalone --memory 256MiB")
+        topics = [f"t{number}" for number in range(4)]
+        for topic in topics:
+            on.create(topic)
+            on.produce(topic, [b"x" * 12_000_000] * 3, compression_type="zstd", message_max_bytes=20_000_000)
+        before = resident_mib(on)
+        with ThreadPoolExecutor(len(topics)) as pool:
+            self.assertEqual([len(found) for found in pool.map(on.browse, topics)], [3] * len(topics))
+        wait_for(lambda: resident_mib(on) < before + 80)
