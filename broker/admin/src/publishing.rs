@@ -36,10 +36,11 @@ pub(super) fn routes() -> Routes {
 }
 
 /// The number of messages in one request. A message can take three bytes of the request, and hundreds in memory and in the answer.
-const MESSAGES_MAX: usize = 10_000;
+/// A body of 1 MiB cannot hold this many messages that have a payload field.
+const MESSAGES_MAX: usize = 82_000;
 
-/// The length of `producerName`, which is stored with each message.
-const PRODUCER_NAME_BYTES_MAX: usize = 256;
+/// The bytes that one text may take when it is repeated for each message: `producerName` in storage, `errorMsg` in the answer.
+const REPEATED_BYTES_MAX: usize = 4 << 20;
 
 /// The length of the `errorMsg` of one message. It can repeat the topic's name.
 const REASON_BYTES_MAX: usize = 512;
@@ -136,7 +137,7 @@ struct MessageResult {
 }
 
 impl MessageResult {
-    fn new(outcome: Result<Stored, ClientError>, partition: Option<u32>) -> Self {
+    fn new(outcome: Result<Stored, ClientError>, partition: Option<u32>, reason_bytes_max: usize) -> Self {
         match outcome {
             Ok(stored) => {
                 // Pulsar confirms a duplicate with this id.
@@ -147,7 +148,7 @@ impl MessageResult {
             }
             Err(error) => {
                 let reason = error.to_string();
-                let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
+                let reason = reason[..reason.floor_char_boundary(reason_bytes_max)].to_owned();
                 MessageResult { error_code: 2, error_msg: Some(reason), message_id: None }
             }
         }
@@ -173,8 +174,12 @@ async fn publish(
     partition: Option<u32>,
     mut batch: Messages,
 ) -> AdminResult<Json<Published>> {
-    if batch.producer_name.as_ref().is_some_and(|name| name.len() > PRODUCER_NAME_BYTES_MAX) {
-        let reason = format!("producerName has at most {PRODUCER_NAME_BYTES_MAX} bytes");
+    let count = batch.messages.len();
+    let repeated_bytes_max = REPEATED_BYTES_MAX / count.max(1);
+    if batch.producer_name.as_ref().is_some_and(|name| name.len() > repeated_bytes_max) {
+        let reason = format!(
+            "producerName is stored with each message, so it has at most {repeated_bytes_max} bytes in a request of {count} messages"
+        );
         return Err(AdminError::precondition(reason));
     }
     targets::policies(service, topic.namespace()).await?;
@@ -205,8 +210,11 @@ async fn publish(
     let mut writer = BatchWriter::new(service, options);
     let outcomes = writer.write(entries).await;
     writer.close().await;
-    let results =
-        outcomes.into_iter().zip(chosen).map(|(outcome, partition)| MessageResult::new(outcome, partition));
+    let reason_bytes_max = REASON_BYTES_MAX.min(repeated_bytes_max);
+    let results = outcomes
+        .into_iter()
+        .zip(chosen)
+        .map(|(outcome, partition)| MessageResult::new(outcome, partition, reason_bytes_max));
     Ok(Json(Published { message_publish_results: results.collect(), schema_version: version.unwrap_or(0) }))
 }
 

@@ -74,7 +74,7 @@ class Producers(Case):
     def test_a_request_over_http_cannot_store_much_more_than_it_carries(self):
         topic = f"{self.namespace('rest')}/t"
         self.assertEqual(self.post(topic, {"producerName": "n" * 256, "messages": [{}]}).status, 200)
-        for body in ({"producerName": "n" * 10_000, "messages": [{}] * 100}, {"messages": [{}] * 10_001}):
+        for body in ({"producerName": "n" * 10_000, "messages": [{}] * 1_000}, {"messages": [{}] * 82_001}):
             answer = self.post(topic, body)
             self.assertIn("at most", answer.read().decode())
             self.assertIn(answer.status, (400, 412))
