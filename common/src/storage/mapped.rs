@@ -1,4 +1,4 @@
-//! Reads of sealed files through memory maps, which save the copy out of the page cache. The program's only `unsafe`.
+//! Reads of sealed files through memory maps, which save the copy out of the page cache.
 //!
 //! For the offline tools. A server must not use them: a page that fails after it was mapped ends the process.
 
