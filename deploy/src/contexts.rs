@@ -1,6 +1,7 @@
-//! Saved contexts: the addresses and credentials of a cluster under a name, as defaults of the tools' flags.
+//! Stores contexts: named sets of a cluster's addresses and credentials that become the defaults of the
+//! tools' flags.
 //!
-//! The file names files of secrets, and holds none.
+//! The contexts file holds only the paths of secret files, never the secrets themselves.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,7 +23,7 @@ const LOGINS: [(&str, &str); 3] = [
     ("--tls-cert", "MAGNETAR_TLS_CERT"),
 ];
 
-/// Values by the long names of their flags.
+/// Flag values, keyed by the flag's long name.
 pub(crate) type Flags = BTreeMap<String, String>;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -41,7 +42,8 @@ impl Contexts {
             return Ok(Contexts::default());
         };
         let path = folder.join("magnetar/contexts.json");
-        // A service's user often has a home that it cannot enter.
+        // A service account often cannot access its home directory; `exists` then returns false, and no
+        // contexts are loaded.
         let read = || {
             anyhow::Ok(if path.exists() {
                 serde_json::from_slice(&std::fs::read(&path)?)?
@@ -49,14 +51,17 @@ impl Contexts {
                 Contexts::default()
             })
         };
-        let contexts =
-            read().with_context(|| format!("correct or delete the saved contexts in {}", path.display()))?;
+        let contexts = read().with_context(|| {
+            format!("cannot read the saved contexts in {}; correct or delete the file", path.display())
+        })?;
         Ok(Contexts { path: Some(path), ..contexts })
     }
 
     pub(crate) fn save(&self) -> Result<()> {
-        let path =
-            self.path.as_ref().context("there is no place for contexts: set HOME or XDG_CONFIG_HOME")?;
+        let path = self
+            .path
+            .as_ref()
+            .context("cannot determine where to save contexts; set HOME or XDG_CONFIG_HOME")?;
         let write = || {
             let folder = path.parent().ok_or(ErrorKind::InvalidInput)?;
             std::fs::create_dir_all(folder)?;
@@ -72,13 +77,14 @@ impl Contexts {
             let hint = did_you_mean(name, self.saved.keys().map(String::as_str));
             format!(
                 "there is no context {name:?}; {}",
-                hint.as_deref().unwrap_or("`magnetar context set` saves one")
+                hint.as_deref().unwrap_or("create one with `magnetar context set`")
             )
         })
     }
 }
 
-/// Gives a tool's flags the values of its context. A context's credentials never go to another address than its own.
+/// Sets the defaults of a tool's flags from the selected context. The context is not applied if a URL is
+/// given explicitly, so its credentials are never sent to another address.
 pub(crate) fn layered(
     command: clap::Command,
     arguments: &[OsString],
@@ -100,7 +106,10 @@ pub(crate) fn layered(
         _ => &[ADMIN],
     };
     if let Some((flag, variable)) = addresses.iter().copied().find(|address| given(*address).is_some()) {
-        ensure!(named.is_none(), "both a context and {flag} (or {variable}) name a cluster; leave one out");
+        ensure!(
+            named.is_none(),
+            "both a context and {flag} (or {variable}) specify a cluster; use only one of them"
+        );
         return Ok(command);
     }
     let contexts = Contexts::load(environment)?;

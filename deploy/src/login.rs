@@ -1,4 +1,5 @@
-//! How the tools (`admin`, `client`, `perf`) prove themselves, and whom they trust. Secrets are in files, never in arguments.
+//! Declares the credentials and trusted CAs of the command-line tools (`admin`, `client`, `perf`). Secrets
+//! are read from files, never from arguments.
 
 use std::path::PathBuf;
 
@@ -8,35 +9,38 @@ use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity, system_authorities
 
 use crate::contexts::Flags;
 
-/// See the module.
+/// The TLS and authentication flags of the command-line tools.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "TLS and authentication")]
 pub(crate) struct Login {
-    /// Addresses and credentials as `magnetar context set` has saved them [default: the one in use, unless a URL is given]
+    /// Use the addresses and credentials saved under this name by `magnetar context set` [default: the
+    /// current context, unless a URL is given]
     #[arg(long = "context", global = true, value_name = "NAME", env = "MAGNETAR_CONTEXT")]
     _context: Option<String>,
-    /// File with a token; read again when the broker asks for a fresh one
+    /// File with an authentication token; it is read again when the broker requests fresh credentials
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// User to log in as, instead of a token
+    /// User name for password authentication, instead of a token
     #[arg(long, global = true, value_name = "NAME", env = "MAGNETAR_USER", requires = "password_file")]
     user: Option<String>,
-    /// File with that user's password
+    /// File with the password of --user
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_PASSWORD_FILE", requires = "user")]
     password_file: Option<PathBuf>,
-    /// PEM file of the authorities of brokers' certificates [default: those of this machine]
+    /// PEM file with the CA certificates that broker certificates are verified against [default: the system's
+    /// trust store]
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_TLS_CA")]
     tls_ca: Option<PathBuf>,
-    /// PEM file of a client certificate
+    /// PEM file with a client certificate
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_TLS_CERT", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// PEM file of that certificate's key
+    /// PEM file with the private key of --tls-cert
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_TLS_KEY", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
 }
 
 impl Login {
-    /// For a context: its files are found from any folder.
+    /// Returns these flags for saving in a context. File paths are made absolute so that they work from any
+    /// directory.
     pub(crate) fn flags(&self) -> Result<Flags> {
         let mut flags: Flags = self.user.iter().map(|user| ("user".into(), user.clone())).collect();
         let files = [
@@ -48,7 +52,10 @@ impl Login {
         ];
         for (flag, file) in files {
             let Some(file) = file else { continue };
-            ensure!(file.exists(), "--{flag} names no file; give the path of the file that holds it");
+            ensure!(
+                file.exists(),
+                "--{flag} names no file; pass the path of an existing file, not its contents"
+            );
             flags.insert(flag.into(), std::path::absolute(file)?.display().to_string());
         }
         Ok(flags)
@@ -68,7 +75,7 @@ impl Login {
             .tls_ca
             .clone()
             .or_else(system_authorities)
-            .context("this machine trusts no authority: give --tls-ca")?;
+            .context("no system CA certificates were found; set --tls-ca")?;
         let identity = self.tls_cert.clone().zip(self.tls_key.clone());
         Ok(TlsClientConfig {
             ca,
@@ -77,15 +84,17 @@ impl Login {
     }
 }
 
-/// Whether a handshake failed because the peer answered with something else than TLS. Libraries pass on only the text of that.
-pub(crate) fn lacks_tls(error: &impl ToString) -> bool {
+/// Returns whether a TLS handshake failed because the peer does not speak TLS. Matches the error's text,
+/// because the libraries expose nothing else.
+pub(crate) fn is_plaintext_peer(error: &impl ToString) -> bool {
     error.to_string().contains("InvalidContentType")
 }
 
-/// Explains a TLS library's verdict on a certificate. Libraries pass on only the text of such errors.
+/// Returns advice for a known certificate error. Matches the error's text, because the libraries expose
+/// nothing else.
 pub(crate) fn certificate_advice(error: &str) -> Option<&'static str> {
     error.contains("CaUsedAsEndEntity").then_some(
-        "the server's certificate is marked as an authority; make a self-signed one with \
-         `openssl req -x509 -addext basicConstraints=CA:FALSE`",
+        "the server's certificate is marked as a CA; create a self-signed server certificate with `openssl \
+         req -x509 -addext basicConstraints=CA:FALSE`",
     )
 }

@@ -1,10 +1,10 @@
-//! The `magnetar` binary: every role of the system, its client and its load generator.
+//! The `magnetar` binary contains every server role, the command-line client and the load generator.
 //!
-//! Called by: operators, service managers and the tests, through the command line and signals only.
-//! Must never know: how a role does its work; it wires roles to their environment and reports on them.
+//! Operators, service managers and tests control it only through the command line and signals. This crate
+//! connects each role to its environment and reports its result, without depending on the role's internals.
 //!
-//! The allocator is the system's: measured against mimalloc it gave the same throughput and CPU time within noise, at
-//! 11 MB instead of 25 MB of idle resident memory and two thirds of the peak.
+//! The binary uses the system allocator. Measured against mimalloc, it had the same throughput and CPU time
+//! within noise, 11 MB instead of 25 MB of idle resident memory, and two thirds of the peak.
 
 mod admin;
 mod allocator;
@@ -14,6 +14,7 @@ mod cli;
 mod client;
 mod contexts;
 mod doctor;
+mod env_vars;
 mod login;
 mod metadata;
 mod output;
@@ -21,13 +22,13 @@ mod perf;
 mod security;
 mod settings;
 mod standalone;
-mod surroundings;
 
 use std::process::ExitCode;
 
 use magnetar_common::{open_files, telemetry};
 
-/// Below so many open files a service says at its start what its limit means: a few hundred clients are soon there.
+/// Open-file limit below which a server logs a warning at startup. A few hundred clients can exhaust a lower
+/// limit.
 const FEW_OPEN_FILES: usize = 4096;
 
 fn main() -> ExitCode {
@@ -36,16 +37,16 @@ fn main() -> ExitCode {
     let arguments = std::env::args_os().collect::<Vec<_>>();
     let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
     cli::misspelt_variables(word).iter().for_each(|line| output::error(line));
-    let command = match cli::parse(&arguments, surroundings::variable) {
+    let command = match cli::parse(&arguments, env_vars::variable) {
         Ok(command) => command,
-        Err(refused) => return refused.report(),
+        Err(error) => return error.report(),
     };
     let runtime = match command.runtime().build() {
         Ok(runtime) => runtime,
-        Err(error) => return cli::fail(&anyhow::anyhow!("start of the async runtime: {error}")),
+        Err(error) => return cli::fail(&anyhow::anyhow!("cannot start the async runtime: {error}")),
     };
     let outcome = runtime.block_on(cli::run(command));
-    // Whatever still runs now (a name lookup, an idle connection) must not hold up the exit.
+    // Remaining tasks, such as a DNS lookup or an idle connection, must not delay the exit.
     runtime.shutdown_background();
     let code = match outcome {
         Ok(code) => code,
@@ -56,12 +57,12 @@ fn main() -> ExitCode {
     code
 }
 
-/// For the log of a service, at its start.
+/// Queues a startup warning for a server's log if the open-file limit is low.
 fn warn_of_few_open_files(open_files_max: usize) {
     if open_files_max < FEW_OPEN_FILES {
         let clients = open_files::Peers::Clients.most(open_files_max);
         telemetry::warn_early(format!(
-            "only {open_files_max} files may be open, so at most {clients} clients are served; {}",
+            "only {open_files_max} files may be open, so at most {clients} clients can connect; {}",
             open_files::ADVICE
         ));
     }

@@ -1,7 +1,7 @@
-//! The metadata store that the processes of a cluster share, from what a user wrote about it.
+//! Connects to a cluster's shared metadata store using the user's settings.
 //!
-//! Called by: roles that run as processes of their own.
-//! Must never know: what a role keeps there.
+//! The broker and bookie processes and the cluster tools use this module. It does not know which keys they
+//! store.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,53 +11,58 @@ use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, Metada
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
 use magnetar_common::{Environment, text};
 
-/// Where the store is and how to be let in.
+/// The address and credentials of the metadata store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Settings {
-    /// `etcd://…`, or nothing when the user did not say.
+    /// The store's URL (`etcd://…`), or `None` if `--metadata` was not given.
     pub(crate) url: Option<String>,
     pub(crate) user: Option<String>,
     pub(crate) password_file: Option<PathBuf>,
-    /// PEM files: etcd's authority, our certificate, its key.
+    /// Path of the PEM file with etcd's CA certificate. The next two fields hold the paths of the client
+    /// certificate and its key.
     pub(crate) authority: Option<PathBuf>,
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
 }
 
 impl Settings {
-    /// As it was typed, for messages.
+    /// Returns the URL as the user typed it, for error messages.
     pub(crate) fn address(&self) -> &str {
         self.url.as_deref().unwrap_or_default()
     }
 
-    /// Reads what the settings name. `role` is for the message when there is no store to share.
+    /// Validates the settings, reads the files that they name, and returns the etcd config. `role` names the
+    /// caller in the error for a missing URL.
     pub(crate) fn config(&self, role: &str) -> anyhow::Result<EtcdConfig> {
         let Some(url) = &self.url else {
-            anyhow::bail!("a {role} needs --metadata etcd://host:2379: or run `magnetar standalone`");
+            anyhow::bail!(
+                "a {role} needs --metadata etcd://host:2379; to run without etcd, use `magnetar standalone`"
+            );
         };
         anyhow::ensure!(
             !url.starts_with("embedded"),
-            "metadata {url}: an embedded store serves one process and cannot be shared with other bookies and brokers: \
-             use --metadata etcd://host:2379, or run `magnetar standalone`"
+            "--metadata {url}: an embedded store serves one process and cannot be shared with other \
+             bookies and brokers; use --metadata etcd://host:2379, or run `magnetar standalone`"
         );
         let user = match (&self.user, &self.password_file) {
             (None, None) => None,
             (Some(name), Some(file)) => {
                 let bytes = read(file)?;
-                let password = text::decode(&bytes).context("the metadata password is no text")?;
+                let password =
+                    text::decode(&bytes).context("--metadata-password-file does not contain valid text")?;
                 Some(EtcdUser {
                     name: name.clone(),
                     password: password.trim_end_matches(['\r', '\n']).to_owned(),
                 })
             }
-            _ => anyhow::bail!("--metadata-user and --metadata-password-file belong together"),
+            _ => anyhow::bail!("--metadata-user and --metadata-password-file must be given together"),
         };
         let identity = match (&self.certificate, &self.key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => {
                 Some(TlsIdentity { certificate: certificate.clone(), key: key.clone() })
             }
-            _ => anyhow::bail!("--metadata-cert and --metadata-key belong together"),
+            _ => anyhow::bail!("--metadata-cert and --metadata-key must be given together"),
         };
         let tls = match &self.authority {
             Some(ca) => Some(EtcdTls::read(&TlsClientConfig { ca: ca.clone(), identity })?),
@@ -69,7 +74,7 @@ impl Settings {
     }
 }
 
-/// Connects; fails within about ten seconds when nobody answers.
+/// Connects to the metadata store. Fails within about ten seconds if the store does not respond.
 pub(crate) async fn connect(
     settings: &Settings,
     role: &str,
@@ -98,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_shared_is_refused_with_what_to_do() {
+    fn a_missing_or_unshareable_store_is_refused_with_advice() {
         assert!(refused(Settings::default()).contains("a bookie needs --metadata etcd://host:2379"));
         let embedded = Settings { url: Some("embedded".into()), ..Settings::default() };
         assert!(refused(embedded).contains("cannot be shared"));
@@ -107,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_come_from_files_and_half_of_them_is_refused() {
+    fn secrets_come_from_files_and_incomplete_pairs_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("secret");
         std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();

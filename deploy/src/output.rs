@@ -1,7 +1,7 @@
-//! What a command says on standard output and standard error.
+//! Writes command output to standard output and standard error.
 //!
-//! Called by: every command.
-//! Must never know: what is said. Nothing here panics or ends a service: a pipe may be closed, a disk full.
+//! Every command uses this module. No function here panics or stops a server, because a pipe may be closed or
+//! a disk may be full.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::LazyLock;
@@ -11,17 +11,19 @@ use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::telemetry;
 use magnetar_common::text::{for_terminal, printable};
 
-/// The reader of our output wants no more, as `head` does. Not a failure: a command that meets it ends quietly.
+/// The error for a closed standard output, as when the output is piped to `head`. The command then exits
+/// quietly with success.
 #[derive(Debug, thiserror::Error)]
 #[error("standard output was closed")]
 pub(crate) struct Closed;
 
-/// Writes a result and its line end.
+/// Prints `text` and a newline to standard output.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
     print_bytes(&[text.as_bytes()])
 }
 
-/// Writes the parts as one line. A pipe or a file gets them unchanged; a terminal gets control characters as escapes.
+/// Prints the parts as one line. Control characters are escaped on a terminal and written unchanged to a pipe
+/// or file.
 pub(crate) fn print_bytes(parts: &[&[u8]]) -> anyhow::Result<()> {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
     written(write_line(&mut io::stdout().lock(), *IS_TERMINAL, parts))
@@ -45,33 +47,34 @@ fn write_line(out: &mut impl Write, is_terminal: bool, parts: &[&[u8]]) -> io::R
     out.flush()
 }
 
-/// Tells a reader that wants no more from one that cannot be served.
+/// Converts the result of a write to standard output, mapping a broken pipe to [`Closed`].
 pub(crate) fn written(outcome: io::Result<()>) -> anyhow::Result<()> {
     match outcome {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Closed.into()),
-        Err(error) => Err(anyhow::Error::new(error).context("standard output")),
+        Err(error) => Err(anyhow::Error::new(error).context("cannot write to standard output")),
     }
 }
 
-/// Writes a service's ready line. A service neither waits for its reader nor ends without one.
+/// Prints a server's ready line in the background, so that a slow or missing reader neither blocks nor stops
+/// the server.
 pub(crate) fn ready(line: &str) {
     let line = format!("{line}\n");
-    // One write for the whole line: it may share a pipe with the log.
+    // The line is written in one call, because it may share a pipe with the log.
     let write = move || io::stdout().write_all(line.as_bytes());
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write() {
-            tracing::warn!(%error, "the ready line cannot be written to standard output");
+            tracing::warn!(%error, "could not write the ready line to standard output; continuing to serve");
         }
     });
 }
 
-/// Writes a line about something that went wrong.
+/// Prints an error or warning line to standard error.
 pub(crate) fn error(line: &str) {
     telemetry::say(&format!("magnetar: {}", printable(line)));
 }
 
-/// One line on a terminal's standard error that is written over, and gone when this is dropped.
+/// A status line on a terminal's standard error. Each update overwrites it, and dropping the value clears it.
 #[derive(Default)]
 pub(crate) struct Status {
     is_shown: bool,
@@ -95,7 +98,7 @@ impl Drop for Status {
     }
 }
 
-/// Does blocking work that prints nothing, and shows for how long it has been going on.
+/// Runs blocking work that prints nothing, and shows the elapsed time in a status line.
 pub(crate) async fn waiting<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {

@@ -1,6 +1,6 @@
-//! TLS and authentication of one process, and what is checked of them before it serves.
+//! Holds a server's TLS and authentication settings and checks them before it starts serving.
 //!
-//! Called by: the roles. Must never know: how credentials are verified.
+//! All server roles use this module. Credentials are verified elsewhere.
 
 use std::net::IpAddr;
 
@@ -10,12 +10,12 @@ use magnetar_common::identity::{AuthConfig, Authenticator, CredentialsFrom, Reje
 use magnetar_common::net::Link;
 use magnetar_common::net::tls::{Certificate, TlsClientConfig, TlsConfig};
 
-/// What a user may set.
+/// The TLS and authentication settings of a server.
 #[derive(Clone, Debug)]
 pub(crate) struct Security {
     pub(crate) tls: Option<TlsConfig>,
     pub(crate) tls_required: bool,
-    /// Towards other brokers and bookies.
+    /// TLS settings for outgoing connections to other brokers and bookies.
     pub(crate) peer_tls: Option<TlsClientConfig>,
     pub(crate) auth: Option<AuthConfig>,
 }
@@ -23,24 +23,37 @@ pub(crate) struct Security {
 impl Security {
     pub(crate) fn warn_if_open(&self, bind: IpAddr) {
         if self.auth.is_none() && !bind.is_loopback() {
-            tracing::warn!(%bind, "authentication is off: all who reach this address may do everything; see docs/security.md");
+            tracing::warn!(%bind, "authentication is off, so every client that can reach this address has full access; see \
+                 docs/security.md");
         }
     }
 
-    /// Refuses a member of a cluster that others with the same settings would not serve: it would fail much later, and in parts.
+    /// Checks that this process's own credentials authenticate as a superuser under its own settings.
+    /// Otherwise peers with the same settings would reject it, and only some operations would fail, much
+    /// later.
     pub(crate) async fn check_own_role(&self, own: &CredentialsFrom, env: &Environment) -> Result<()> {
         let Some(auth) = &self.auth else { return Ok(()) };
         let mut link = Link::default();
         if let Some(identity) = self.peer_tls.as_ref().and_then(|tls| tls.identity.as_ref()) {
             link.certificate = Certificate::read(&identity.certificate)?;
         }
-        let role = match Authenticator::load(auth.clone(), env.clock.clone())?.authenticate(&own.read()?, &link).await {
-            Err(Rejected::Unavailable(_)) => return Ok(()),
-            identity => identity.context("this process proves itself to the others with --auth-tls and --tls-ca, a broker also with --auth-own-token")?.role,
-        };
+        let role =
+            match Authenticator::load(auth.clone(), env.clock.clone())?
+                .authenticate(&own.read()?, &link)
+                .await
+            {
+                Err(Rejected::Unavailable(_)) => return Ok(()),
+                identity => identity
+                    .context(
+                        "this process cannot authenticate to other cluster members; configure --auth-tls and \
+                 --tls-ca or, on a broker, --auth-own-token",
+                    )?
+                    .role,
+            };
         ensure!(
             auth.roles.superusers.contains(&role),
-            "to the others this process is role {role:?}: name it in --superusers"
+            "this process authenticates to other cluster members as role {role:?}; add that role to \
+             --superusers"
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! One request of the admin REST, and its answer.
+//! Sends requests to the admin REST API and reads the responses.
 
 use std::fmt;
 use std::io::{BufRead, BufReader};
@@ -10,16 +10,16 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::http::{HeaderValue, Request, Response, header};
 
-use crate::login::{Login, lacks_tls};
+use crate::login::{Login, is_plaintext_peer};
 
-/// Brokers send clients on to the owner; more hops mean that they do not agree on who that is.
+/// Maximum number of redirects to follow. More would mean that the brokers disagree about the owner.
 const REDIRECTS_MAX: usize = 10;
 
-/// Deleting a large namespace takes a while; nothing takes longer.
+/// Timeout for one HTTP request. It allows for the slowest operation, the deletion of a large namespace.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// An answer is shown to a person.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+/// Maximum size of a response body that is read into memory for printing.
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
@@ -43,12 +43,12 @@ impl Method {
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) method: Method,
-    /// With the query.
+    /// The request path, including the query string.
     pub(super) path: String,
     pub(super) body: Option<Value>,
 }
 
-/// The REST of one broker, and how to be let in.
+/// A client for one broker's REST API, with its credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Rest {
     base: String,
@@ -59,16 +59,19 @@ impl Rest {
     pub(crate) fn new(url: &str, login: Login) -> Result<Rest> {
         match url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref() {
             Some("http" | "https") => Ok(Rest { base: url.trim_end_matches('/').to_owned(), login }),
-            None => bail!("--admin-url {url} has no scheme: write http://{url}"),
+            None => bail!("--admin-url {url} has no scheme; use http://{url}"),
             Some(_) => bail!(
-                "--admin-url {url} is not HTTP: name the broker's HTTP port, as in http://127.0.0.1:8080"
+                "--admin-url {url} is not an HTTP URL; use the broker's HTTP port, as in \
+                 http://127.0.0.1:8080"
             ),
         }
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let answer = serde_json::from_str(&self.text(path)?);
-        answer.with_context(|| format!("{} does not answer as Magnetar does; check --admin-url", self.base))
+        answer.with_context(|| {
+            format!("the response from {} does not come from a Magnetar broker; check --admin-url", self.base)
+        })
     }
 
     pub(crate) fn text(&self, path: &str) -> Result<String> {
@@ -79,38 +82,39 @@ impl Rest {
         Ok(serde_json::from_str(&self.send(&Call { method: Method::Post, path, body: Some(body) })?)?)
     }
 
-    /// An answer that may have no end.
+    /// Sends a GET request without an overall timeout and returns a reader for the possibly endless response.
     pub(crate) fn stream(&self, path: String) -> Result<impl BufRead + use<>> {
         Ok(BufReader::new(self.open(&Call { method: Method::Get, path, body: None }, None)?.into_reader()))
     }
 
-    /// Gives the body of a good answer. Blocks until it is there, at most two minutes a hop.
+    /// Sends a request and returns the body of a successful response. Blocks for at most two minutes per
+    /// redirect hop.
     pub(super) fn send(&self, call: &Call) -> Result<String> {
         read(self.open(call, Some(TIMEOUT))?)
     }
 
-    fn open(&self, call: &Call, whole_within: Option<Duration>) -> Result<ureq::Body> {
+    fn open(&self, call: &Call, overall_timeout: Option<Duration>) -> Result<ureq::Body> {
         let mut url = format!("{}{}", self.base, call.path);
         let authorization = self.login.credentials().read()?.header();
         for _ in 0..=REDIRECTS_MAX {
-            let agent = agent(&url, &self.login, whole_within)?;
+            let agent = agent(&url, &self.login, overall_timeout)?;
             let answer = call
                 .send_to(&agent, &url, authorization.clone())
-                .map_err(|error| unanswered(&url, &error))?;
+                .map_err(|error| transport_error(&url, &error))?;
             match (answer.status().as_u16(), answer.headers().get(header::LOCATION)) {
                 (200..=299, _) => return Ok(answer.into_body()),
                 (301 | 302 | 307 | 308, Some(location)) => {
                     let location = location.to_str()?;
                     ensure!(
                         is_encrypted(location) || !is_encrypted(&url),
-                        "the broker sends this call on to {location}, without TLS"
+                        "refusing to follow a redirect from HTTPS to {location}, which does not use TLS"
                     );
                     url = location.to_owned();
                 }
-                (status, _) => bail!("{}", refusal(status, &read(answer.into_body())?)),
+                (status, _) => bail!("{}", error_message(status, &read(answer.into_body())?)),
             }
         }
-        bail!("the brokers send each other's callers in a circle; try again in a moment")
+        bail!("too many redirects: the brokers disagree about the owner; retry in a moment")
     }
 }
 
@@ -136,20 +140,21 @@ impl Call {
 }
 
 fn read(body: ureq::Body) -> Result<String> {
-    Ok(body.into_with_config().limit(ANSWER_BYTES_MAX).read_to_string()?)
+    Ok(body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?)
 }
 
-fn unanswered(url: &str, error: &ureq::Error) -> anyhow::Error {
+fn transport_error(url: &str, error: &ureq::Error) -> anyhow::Error {
     let broker = url.split('/').take(3).collect::<Vec<_>>().join("/");
     match error {
-        _ if lacks_tls(error) => {
-            anyhow!("{broker} answers without TLS; use http://, or the broker's --https-port")
+        _ if is_plaintext_peer(error) => {
+            anyhow!("{broker} does not use TLS; use http://, or the broker's --https-port")
         }
         ureq::Error::Timeout(_) => anyhow!(
-            "{broker} has not answered in {TIMEOUT:?}; a change may go on there: look before you repeat it"
+            "{broker} did not respond within {TIMEOUT:?}; the operation may still be running, so check its \
+             result before you retry"
         ),
         _ => anyhow!(
-            "{broker} does not answer ({error}); check that a broker serves there, or name one with --admin-url"
+            "cannot reach {broker} ({error}); check that a broker is running there, or set --admin-url"
         ),
     }
 }
@@ -158,25 +163,26 @@ fn is_encrypted(url: &str) -> bool {
     url.to_ascii_lowercase().starts_with("https://")
 }
 
-fn agent(url: &str, login: &Login, whole_within: Option<Duration>) -> Result<ureq::Agent> {
+fn agent(url: &str, login: &Login, overall_timeout: Option<Duration>) -> Result<ureq::Agent> {
     let mut config = ureq::Agent::config_builder()
         .http_status_as_error(false)
         .max_redirects(0)
         .max_redirects_will_error(false)
         .timeout_connect(Some(TIMEOUT))
-        .timeout_global(whole_within);
+        .timeout_global(overall_timeout);
     if is_encrypted(url) {
         config = config.tls_config(login.tls()?.for_https()?);
     }
     Ok(config.build().into())
 }
 
-/// Pulsar's brokers put the reason into JSON.
-fn refusal(status: u16, text: &str) -> String {
+/// Formats an HTTP error response as one line. Uses the `reason` field if the body is JSON, as it is from
+/// Pulsar brokers.
+fn error_message(status: u16, text: &str) -> String {
     let reason = serde_json::from_str::<Value>(text).ok();
     let reason = reason.as_ref().and_then(|reason| reason.get("reason")).and_then(Value::as_str);
     match reason.unwrap_or(text.trim()) {
-        "" => format!("refused with HTTP {status}"),
+        "" => format!("the request failed with HTTP {status}"),
         reason if status == 401 => {
             format!("{reason} (HTTP 401); log in with --token-file, --user or --tls-cert")
         }
@@ -197,9 +203,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_tells_the_reason_however_it_was_given() {
-        assert_eq!(refusal(404, r#"{"reason":"no such topic"}"#), "no such topic (HTTP 404)");
-        assert_eq!(refusal(500, "oh\n"), "oh (HTTP 500)");
-        assert_eq!(refusal(503, ""), "refused with HTTP 503");
+    fn an_error_message_includes_the_reason_from_json_or_text() {
+        assert_eq!(error_message(404, r#"{"reason":"no such topic"}"#), "no such topic (HTTP 404)");
+        assert_eq!(error_message(500, "oh\n"), "oh (HTTP 500)");
+        assert_eq!(error_message(503, ""), "the request failed with HTTP 503");
     }
 }

@@ -1,4 +1,4 @@
-//! Values as operators write them: durations with a unit, sizes with a unit, lists.
+//! Parses the argument values of admin commands: durations, sizes, message ids and numbers.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::verb::Values;
 use crate::cli::units;
 
-/// "90s", "1h30m", "2d", "1w", "1y", or a bare number of seconds; -1 stays what it is (without end).
+/// Parses a duration into seconds: "90s", "1h30m", "2d", "1w", "1y", or a plain number of seconds. -1
+/// (unlimited) is returned unchanged.
 pub(super) fn seconds(text: &str) -> Result<i64> {
     // A year has 365 days, as in `pulsar-admin`.
     let bare_or_years = scaled(text, |unit| (unit == 'y').then_some(365 * 86_400));
@@ -17,10 +18,11 @@ pub(super) fn seconds(text: &str) -> Result<i64> {
     bare_or_years
         .ok()
         .or_else(with_units)
-        .with_context(|| format!("'{text}' is no time: e.g. 90s, 5m, 3h, 2d or -1"))
+        .with_context(|| format!("'{text}' is not a duration; expected e.g. 90s, 5m, 3h, 2d or -1"))
 }
 
-/// "512K", "10M", "1G", "1T", or a bare number of bytes; -1 stays what it is (without limit).
+/// Parses a size into bytes: "512K", "10M", "1G", "1T", or a plain number of bytes. -1 (unlimited) is
+/// returned unchanged.
 pub(super) fn bytes(text: &str) -> Result<i64> {
     let unit = |last: char| match last.to_ascii_uppercase() {
         'K' => Some(1 << 10),
@@ -29,7 +31,7 @@ pub(super) fn bytes(text: &str) -> Result<i64> {
         'T' => Some(1 << 40),
         _ => None,
     };
-    scaled(text, unit).with_context(|| format!("'{text}' is no size: e.g. 512K, 10M, 1G or -1"))
+    scaled(text, unit).with_context(|| format!("'{text}' is not a size; expected e.g. 512K, 10M, 1G or -1"))
 }
 
 fn scaled(text: &str, unit: impl Fn(char) -> Option<i64>) -> Result<i64> {
@@ -41,30 +43,33 @@ fn scaled(text: &str, unit: impl Fn(char) -> Option<i64>) -> Result<i64> {
         None => (text, 1),
     };
     let number: i64 = digits.parse()?;
-    ensure!(number >= 0, "less than nothing");
-    number.checked_mul(factor).context("too large")
+    ensure!(number >= 0, "the value must not be negative, except for -1");
+    number.checked_mul(factor).context("the value is too large")
 }
 
-/// Milliseconds since 1970 of the moment so long ago as the argument `time` says. `now` (milliseconds) stands in for the
-/// clock where one must not be asked.
-#[expect(clippy::disallowed_methods, reason = "a command line of one request has the machine's clock")]
+/// Returns the Unix time in milliseconds that lies the duration `--time` in the past. If `--now`
+/// (milliseconds) is given, it replaces the system clock.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a one-shot command is never simulated, so it reads the system clock"
+)]
 pub(super) fn time_ago(values: &Values) -> Result<i64> {
     let now = match values.find("now") {
         Some(_) => values.count("now")?,
         None => std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis().try_into()?,
     };
     let ago = seconds(values.get("time")?)?;
-    ensure!(ago >= 0, "--time says how long ago, e.g. 2h");
+    ensure!(ago >= 0, "--time must be a duration before now, e.g. 2h");
     Ok(now.saturating_sub(ago.saturating_mul(1000)).max(0))
 }
 
-/// "ledger:entry", with "latest" and "earliest", as the REST takes it.
+/// Converts "ledger:entry", "latest" or "earliest" into the REST API's JSON form of a message id.
 pub(super) fn message_id(text: &str) -> Result<Value> {
     let (ledger, entry) = match text {
         "latest" => (i64::MAX, i64::MAX),
         "earliest" => (-1, -1),
         _ => {
-            let wrong = || format!("'{text}' is no message: e.g. 12:0, earliest or latest");
+            let wrong = || format!("'{text}' is not a message id; expected e.g. 12:0, earliest or latest");
             let (ledger, entry) = text.split_once(':').with_context(wrong)?;
             (ledger.parse().with_context(wrong)?, entry.parse().with_context(wrong)?)
         }
@@ -72,9 +77,9 @@ pub(super) fn message_id(text: &str) -> Result<Value> {
     Ok(json!({"ledgerId": ledger, "entryId": entry, "partitionIndex": -1}))
 }
 
-/// A whole number, as a body.
+/// Parses an integer into a JSON request body.
 pub(super) fn number(text: &str) -> Result<Value> {
-    let number: i64 = text.parse().with_context(|| format!("'{text}' is no whole number"))?;
+    let number: i64 = text.parse().with_context(|| format!("'{text}' is not a whole number"))?;
     Ok(json!(number))
 }
 

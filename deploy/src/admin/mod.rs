@@ -1,7 +1,8 @@
-//! `magnetar admin NOUN VERB`: the nouns and verbs of pulsar-admin, over the admin REST of any broker, ours or Pulsar's.
+//! Implements `magnetar admin NOUN VERB` with pulsar-admin's command names, over the admin REST API of a
+//! Magnetar or Pulsar broker.
 //!
-//! Called by: the command line. Must never know: how a broker answers; a verb is a row of a table that names a method, a
-//! path and a body, and the answer is printed as it comes.
+//! Each command is a table entry with a method, a path and a body. Responses are printed generically, so a
+//! command does not depend on its response's structure.
 
 mod call;
 mod convert;
@@ -20,17 +21,17 @@ pub(crate) use self::output::Output;
 pub(crate) use self::path::topic_path;
 use self::verb::Verb;
 
-/// What was asked for, ready to be sent.
+/// A parsed admin command, ready to be sent.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// For messages, e.g. "topics stats".
+    /// The command's name for error messages, e.g. "topics stats".
     what: String,
     call: Call,
 }
 
 impl Request {
-    /// Sends the request, follows it to the broker that owns what it is about, and gives the text to print. Blocks. Not retried:
-    /// the caller decides whether to ask again.
+    /// Sends the request, follows redirects to the owning broker, and returns the text to print. Blocks, and
+    /// does not retry.
     pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<String> {
         let answer = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
         Ok(output.text(&answer))
@@ -63,7 +64,12 @@ impl clap::Subcommand for Request {
 impl FromArgMatches for Request {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         use clap::error::ErrorKind;
-        let missing = || clap::Error::raw(ErrorKind::MissingSubcommand, "a noun and a verb are needed");
+        let missing = || {
+            clap::Error::raw(
+                ErrorKind::MissingSubcommand,
+                "a command group and a command are required, e.g. `topics list`",
+            )
+        };
         let (noun, of_noun) = matches.subcommand().ok_or_else(missing)?;
         let (name, of_verb) = of_noun.subcommand().ok_or_else(missing)?;
         let verb = verbs::find(noun, name).ok_or_else(missing)?;
@@ -139,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_before_anything_is_sent() {
+    fn invalid_arguments_are_refused_before_anything_is_sent() {
         for (line, reason) in [
             ("admin topics stats a/b", "persistent://tenant/namespace/topic"),
             ("admin namespaces create justone", "tenant/namespace"),

@@ -1,4 +1,4 @@
-//! Answers for eyes or for programs.
+//! Formats admin API responses as text tables or as JSON.
 
 use magnetar_broker::survey::Summary;
 use magnetar_common::text::printable;
@@ -7,17 +7,18 @@ use serde_json::{Map, Value};
 
 use super::summary;
 
-/// How an answer is printed.
+/// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum Output {
-    /// Lists a line each, objects as columns or as "name: value"
+    /// Lists as one item per line; objects as columns or as names with values
     Table,
-    /// JSON as the broker gave it, indented
+    /// The broker's JSON response, indented
     Json,
 }
 
 impl Output {
-    /// The text to print; empty for an answer without one. What is no JSON stays as it is.
+    /// Formats a response body for printing. A body that is not JSON is returned unchanged, except for
+    /// trailing whitespace.
     pub(super) fn text(self, answer: &str) -> String {
         let Ok(value) = serde_json::from_str::<Value>(answer) else { return answer.trim_end().to_owned() };
         match self {
@@ -45,7 +46,7 @@ fn table(value: &Value) -> String {
     }
 }
 
-/// Objects within objects become "outer.inner".
+/// Appends one (name, value) line per field. Fields of nested objects are named `outer.inner`.
 fn flatten(prefix: &str, fields: &Map<String, Value>, lines: &mut Vec<(String, String)>) {
     for (name, value) in fields {
         let name = printable(name);
@@ -80,7 +81,7 @@ fn columns(rows: &[Value]) -> String {
     aligned(&lines)
 }
 
-/// The first line is the head.
+/// Formats rows as left-aligned columns. The first row is the header and determines the number of columns.
 pub(super) fn aligned(lines: &[Vec<String>]) -> String {
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();

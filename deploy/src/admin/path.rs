@@ -1,4 +1,4 @@
-//! Paths of the REST out of what an operator types.
+//! Builds REST API paths from command-line arguments.
 
 use anyhow::{Context, Result};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -7,7 +7,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::convert;
 use super::verb::Values;
 
-/// Fills a template; each value is one segment of the path, a topic or namespace the segments it stands for.
+/// Fills the placeholders of a path template. Each value becomes one path segment, except that a topic or
+/// namespace expands to several.
 pub(super) fn fill(template: &str, values: &Values) -> Result<String> {
     let mut path = String::new();
     let mut rest = template;
@@ -20,14 +21,14 @@ pub(super) fn fill(template: &str, values: &Values) -> Result<String> {
     Ok(path)
 }
 
-/// The text before the first `{name}`, the name, and the text behind it.
+/// Splits a template at its first `{name}` into the preceding text, the name and the remaining text.
 fn next(template: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = template.split_once('{')?;
     let (name, after) = rest.split_once('}')?;
     Some((before, name, after))
 }
 
-/// Every name in a template.
+/// Returns all placeholder names in a template.
 #[cfg(test)]
 pub(super) fn names(template: &str) -> Vec<&str> {
     let mut names = Vec::new();
@@ -39,7 +40,8 @@ pub(super) fn names(template: &str) -> Vec<&str> {
     names
 }
 
-/// The argument behind a name: `{time:ago}` is the argument `time`.
+/// Returns the argument that a placeholder refers to. For example, `{time:ago}` refers to the argument
+/// `time`.
 pub(super) fn argument_of(name: &str) -> &str {
     name.split(':').next().unwrap_or(name)
 }
@@ -51,10 +53,10 @@ fn segment(name: &str, values: &Values) -> Result<String> {
             .map_or(Ok("broker-stats".into()), |text| Ok(format!("namespaces/{}", namespace(text)?)));
     }
     if name == "namespace" && values.find(name).is_none() {
-        anyhow::bail!("name a namespace, as in public/default, or use --sort for all");
+        anyhow::bail!("specify a namespace, such as public/default, or use --sort to list all namespaces");
     }
     if name == "time:ago" && values.find("time").is_none() {
-        anyhow::bail!("say where to, as in --time 2h or --messageId earliest");
+        anyhow::bail!("specify the target position, such as --time 2h or --messageId earliest");
     }
     let argument = argument_of(name);
     let value = values.get(argument)?;
@@ -66,7 +68,9 @@ fn segment(name: &str, values: &Values) -> Result<String> {
         }
         "segment" => {
             let name = value.parse::<TopicName>().ok().and_then(|name| Some((name.segment()?, name.whole())));
-            let (id, topic) = name.with_context(|| format!("'{value}' is no segment: `stats` names them"))?;
+            let (id, topic) = name.with_context(|| {
+                format!("'{value}' is not a segment name; `scalable-topics stats` lists the segments")
+            })?;
             format!("{}/{}/segments/{id}", topic.namespace(), encode(topic.local()))
         }
         "namespace" => namespace(value)?,
@@ -76,11 +80,12 @@ fn segment(name: &str, values: &Values) -> Result<String> {
     })
 }
 
-/// `persistent/tenant/namespace/topic` with the topic's local name in one segment. Short names mean `public/default`.
+/// Converts a topic name to `persistent/tenant/namespace/topic`, with the local name encoded as one segment.
+/// A short name is placed in `public/default`.
 fn topic(text: &str) -> Result<String> {
-    let topic: TopicName = text
-        .parse()
-        .with_context(|| format!("'{text}' is no topic: e.g. persistent://tenant/namespace/topic"))?;
+    let topic: TopicName = text.parse().with_context(|| {
+        format!("'{text}' is not a valid topic name; expected e.g. persistent://tenant/namespace/topic")
+    })?;
     let namespace = topic.namespace();
     Ok(format!(
         "{}/{}/{}/{}",
@@ -91,22 +96,22 @@ fn topic(text: &str) -> Result<String> {
     ))
 }
 
-/// From the REST's root.
+/// Returns a topic's full REST path, starting with `/admin/v2`.
 pub(crate) fn topic_path(text: &str) -> Result<String> {
     Ok(format!("/admin/v2/{}", topic(text)?))
 }
 
 fn namespace(text: &str) -> Result<String> {
-    let wrong = || format!("'{text}' is no namespace: e.g. tenant/namespace");
+    let wrong = || format!("'{text}' is not a valid namespace; expected tenant/namespace");
     let (tenant, name) = text.split_once('/').with_context(wrong)?;
     NamespaceName::new(tenant, name).with_context(wrong)?;
     Ok(format!("{}/{}", encode(tenant), encode(name)))
 }
 
-/// All but what RFC 3986 leaves as it is.
+/// The characters to percent-encode: all except the unreserved characters of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// A value as one segment of a path, or as a value of a query.
+/// Percent-encodes text for use as one path segment or one query value.
 pub(super) fn encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }

@@ -1,4 +1,4 @@
-//! A summary's topics as a table.
+//! Formats the topics of a cluster summary as a table.
 
 use magnetar_broker::survey::{Row, Summary};
 use magnetar_common::text::{age, count, printable, size};
@@ -11,10 +11,10 @@ pub(super) fn table(summary: &Summary) -> String {
     let lines: Vec<_> = [head].into_iter().chain(summary.topics.iter().chain([&total]).map(cells)).collect();
     let mut text = aligned(&lines);
     if summary.unmeasured > 0 {
-        text += &format!("\n{} more topics are not measured yet", count(summary.unmeasured));
+        text += &format!("\n{} more topics have not been measured yet", count(summary.unmeasured));
     }
     for broker in summary.brokers.iter().filter(|broker| broker.error.is_some()) {
-        text += &format!("\nbroker {} does not answer: its topics are missing", broker.id);
+        text += &format!("\nbroker {} is not responding, so its topics are not included", broker.id);
     }
     text
 }

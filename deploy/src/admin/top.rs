@@ -1,4 +1,4 @@
-//! `admin top`: health and the busiest topics, drawn anew until it is interrupted.
+//! Implements `admin top`, which shows cluster health and the busiest topics and refreshes until interrupted.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use magnetar_common::text::printable;
 use super::{Output, Rest, summary};
 use crate::output;
 
-const EVERY: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 #[group(id = "top")]
 pub(crate) struct Args {
-    /// What makes a topic come first
+    /// Sort key for topics, in descending order
     #[arg(long, default_value = "rate", value_parser = ["rate", "backlog", "size", "age"])]
     sort: String,
-    /// How many topics are shown
+    /// Number of topics to show
     #[arg(long, default_value_t = 15, value_name = "COUNT")]
     limit: u32,
-    /// Print once and end, as is done when the output is no terminal
+    /// Print once and exit; this is the default if the output is not a terminal
     #[arg(long)]
     once: bool,
 }
@@ -41,8 +41,8 @@ pub(crate) async fn run(args: Args, rest: Rest, output: Output) -> Result<()> {
     }
     loop {
         output::print_screen(&text)?;
-        SystemClock::default().sleep(EVERY).await;
-        // A broker that restarts is worth watching.
+        SystemClock::default().sleep(REFRESH_INTERVAL).await;
+        // An error is displayed instead of ending the command, so that the view survives a broker restart.
         text = draw().unwrap_or_else(|error| format!("{error:#}"));
     }
 }

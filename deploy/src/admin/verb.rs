@@ -1,4 +1,4 @@
-//! A verb: what it takes on the command line, and the request it becomes.
+//! Describes an admin command (a verb): its command-line arguments and the REST request that it sends.
 
 use std::collections::BTreeMap;
 
@@ -9,54 +9,56 @@ use serde_json::Value;
 use super::call::{Call, Method};
 use super::path;
 
-/// One row of the table.
+/// The definition of one admin command, such as `topics stats`.
 pub(super) struct Verb {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
     pub(super) method: Method,
-    /// Below `/admin/v2`. `{name}` stands for the argument of that name; `{topic}` and `{namespace}` for their parts of a path.
+    /// Path template relative to `/admin/v2`. `{name}` is replaced by the argument of that name; `{topic}`
+    /// and `{namespace}` expand to several segments.
     pub(super) path: &'static str,
     pub(super) args: &'static [Arg],
-    /// Arguments that go into the query, when given, under a name of the REST.
+    /// Pairs of an argument name and a query parameter name. The parameter is sent only if the argument is
+    /// given.
     pub(super) query: &'static [(&'static str, &'static str)],
     pub(super) body: fn(&Values) -> Result<Option<Value>>,
-    /// Takes the place of `path` when the argument of that name is given.
+    /// An argument name and the path template that replaces `path` when that argument is given.
     pub(super) instead: Option<(&'static str, &'static str)>,
 }
 
-/// Something that a verb takes.
+/// One command-line argument of an admin command.
 #[derive(Clone, Copy)]
 pub(super) struct Arg {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
-    pub(super) place: Place,
+    pub(super) place: ArgKind,
     pub(super) required: bool,
     pub(super) many: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Place {
-    /// By its position.
-    Word,
-    /// Behind `--name`, or `-c`.
+pub(super) enum ArgKind {
+    /// A positional argument.
+    Positional,
+    /// An option with a value, written `--name VALUE`, and its optional short name.
     Option(Option<char>),
-    /// `--name` alone.
+    /// A boolean flag, written `--name`, and its optional short name.
     Flag(Option<char>),
 }
 
-/// What was given, by the argument's name.
+/// The parsed argument values, by argument name.
 pub(super) struct Values(BTreeMap<&'static str, Vec<String>>);
 
-pub(super) const fn word(name: &'static str, help: &'static str) -> Arg {
-    Arg { name, help, place: Place::Word, required: true, many: false }
+pub(super) const fn positional(name: &'static str, help: &'static str) -> Arg {
+    Arg { name, help, place: ArgKind::Positional, required: true, many: false }
 }
 
 pub(super) const fn option(name: &'static str, short: Option<char>, help: &'static str) -> Arg {
-    Arg { name, help, place: Place::Option(short), required: false, many: false }
+    Arg { name, help, place: ArgKind::Option(short), required: false, many: false }
 }
 
 pub(super) const fn flag(name: &'static str, short: Option<char>, help: &'static str) -> Arg {
-    Arg { name, help, place: Place::Flag(short), required: false, many: false }
+    Arg { name, help, place: ArgKind::Flag(short), required: false, many: false }
 }
 
 impl Arg {
@@ -64,7 +66,7 @@ impl Arg {
         Arg { required: true, ..self }
     }
 
-    /// May be given more than once, or as a list with commas.
+    /// Allows the argument to be repeated or given as a comma-separated list.
     pub(super) const fn many(self) -> Self {
         Arg { many: true, ..self }
     }
@@ -72,9 +74,9 @@ impl Arg {
     fn clap(&self) -> clap::Arg {
         let arg = clap::Arg::new(self.name).help(self.help).required(self.required);
         let (arg, short) = match self.place {
-            Place::Word => (arg, None),
-            Place::Option(short) => (arg.long(self.name).allow_negative_numbers(true), short),
-            Place::Flag(short) => (arg.long(self.name).action(ArgAction::SetTrue), short),
+            ArgKind::Positional => (arg, None),
+            ArgKind::Option(short) => (arg.long(self.name).allow_negative_numbers(true), short),
+            ArgKind::Flag(short) => (arg.long(self.name).action(ArgAction::SetTrue), short),
         };
         let arg = match short {
             Some(short) => arg.short(short),
@@ -85,9 +87,9 @@ impl Arg {
 }
 
 impl Values {
-    /// The value of an argument that is always there.
+    /// Returns the value of a required argument.
     pub(super) fn get(&self, name: &str) -> Result<&str> {
-        self.find(name).with_context(|| format!("--{name} is needed"))
+        self.find(name).with_context(|| format!("--{name} is required"))
     }
 
     pub(super) fn find(&self, name: &str) -> Option<&str> {
@@ -98,14 +100,14 @@ impl Values {
         self.0.get(name).map(|values| values.iter().map(String::as_str).collect()).unwrap_or_default()
     }
 
-    /// A whole number.
+    /// Returns the value of a required argument as an integer.
     pub(super) fn count(&self, name: &str) -> Result<i64> {
         let text = self.get(name)?;
         text.parse().with_context(|| format!("{name} must be a whole number, not '{text}'"))
     }
 }
 
-/// No body.
+/// Builds no request body. This is the default for `Verb::body`.
 pub(super) fn empty(_: &Values) -> Result<Option<Value>> {
     Ok(None)
 }
@@ -113,7 +115,7 @@ pub(super) fn empty(_: &Values) -> Result<Option<Value>> {
 macro_rules! methods {
     ($($function:ident = $method:ident),*) => {
         $(
-            /// Without a query and a body, as most verbs are.
+            /// Defines a command that uses this HTTP method and has no query or body.
             pub(super) const fn $function(
                 name: &'static str,
                 path: &'static str,
@@ -138,7 +140,7 @@ impl Verb {
         Verb { query, ..self }
     }
 
-    /// With the argument `name`, the path is another one.
+    /// Uses `path` instead of the default path when the argument `name` is given.
     pub(super) const fn or(self, name: &'static str, path: &'static str) -> Self {
         Verb { instead: Some((name, path)), ..self }
     }
@@ -149,12 +151,14 @@ impl Verb {
         Command::new(self.name).about(about).args(self.args.iter().map(Arg::clap))
     }
 
-    /// The request for what was given.
+    /// Builds the REST request from the parsed arguments.
     pub(super) fn call(&self, matches: &ArgMatches) -> Result<Call> {
         let mut values = BTreeMap::new();
         for arg in self.args {
             let given: Vec<String> = match arg.place {
-                Place::Flag(_) => matches.get_flag(arg.name).then(|| "true".to_owned()).into_iter().collect(),
+                ArgKind::Flag(_) => {
+                    matches.get_flag(arg.name).then(|| "true".to_owned()).into_iter().collect()
+                }
                 _ => matches.get_many(arg.name).map(|all| all.cloned().collect()).unwrap_or_default(),
             };
             if !given.is_empty() {
@@ -166,7 +170,7 @@ impl Verb {
             Some((name, path)) if values.find(name).is_some() => path,
             _ => self.path,
         };
-        // A lookup is no administration: its path has a root of its own.
+        // Lookup paths are not under `/admin/v2`.
         let root = if template.starts_with("/lookup/") { "" } else { "/admin/v2" };
         let mut path = format!("{root}{}", path::fill(template, &values)?);
         let mut separator = '?';
@@ -182,19 +186,19 @@ impl Verb {
         Ok(Call { method: self.method, path, body: (self.body)(&values)? })
     }
 
-    /// Every name that the row uses is an argument of it.
+    /// Checks that every name in the path templates and the query is a declared argument.
     #[cfg(test)]
     pub(super) fn check(&self) -> Result<()> {
         let paths = [Some(self.path), self.instead.map(|(_, path)| path)];
         let known = |name: &str| self.args.iter().any(|arg| arg.name == name);
         for name in paths.into_iter().flatten().flat_map(path::names) {
             if !known(path::argument_of(name)) {
-                anyhow::bail!("{{{name}}} is no argument");
+                anyhow::bail!("{{{name}}} is not a declared argument");
             }
         }
         for name in self.query.iter().map(|(name, _)| name).chain(self.instead.iter().map(|(name, _)| name)) {
             if !known(name) {
-                anyhow::bail!("{name} is no argument");
+                anyhow::bail!("{name} is not a declared argument");
             }
         }
         Ok(())

@@ -1,16 +1,17 @@
-//! The address under which others reach this machine, where nobody has named one.
+//! Determines the address that this machine advertises when none is configured.
 
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
 use anyhow::Context;
 
-/// The address that this machine uses towards the metadata store: who shares that store can be expected to reach it. Nothing
-/// is sent.
-pub(crate) async fn towards(endpoints: Vec<String>) -> anyhow::Result<IpAddr> {
+/// Returns the local IP address that routes to the metadata store. Other members of the cluster can be
+/// expected to reach that address. No packet is sent.
+pub(crate) async fn routing_to(endpoints: Vec<String>) -> anyhow::Result<IpAddr> {
     let find = move || endpoints.iter().map(|endpoint| local_address(endpoint)).reduce(Result::or);
-    let found = tokio::task::spawn_blocking(find).await?.context("no metadata store is named")?;
-    found.context("no address of this machine to tell others: name one with --advertise host:port")
+    let found =
+        tokio::task::spawn_blocking(find).await?.context("no metadata store address is configured")?;
+    found.context("cannot determine an address to advertise for this machine; set one with --advertise")
 }
 
 fn local_address(endpoint: &str) -> io::Result<IpAddr> {
@@ -30,7 +31,7 @@ fn local_address(endpoint: &str) -> io::Result<IpAddr> {
     Err(error)
 }
 
-/// With brackets around an IPv6 address, so that a port can follow it.
+/// Puts brackets around an IPv6 address so that a port can follow it. Returns other text unchanged.
 pub(crate) fn bracketed(advertise: &str) -> String {
     match advertise.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) => format!("[{address}]"),
@@ -38,7 +39,7 @@ pub(crate) fn bracketed(advertise: &str) -> String {
     }
 }
 
-/// The host of `host[:port]`.
+/// Returns the host part of `host[:port]`.
 pub(crate) fn host(advertise: &str) -> &str {
     match advertise.rsplit_once(':') {
         Some((host, port)) if port.parse::<u16>().is_ok() => host,
@@ -46,7 +47,7 @@ pub(crate) fn host(advertise: &str) -> &str {
     }
 }
 
-/// `host:port`, with this port unless one is named.
+/// Returns `advertise` as `host:port`, appending `port` if it has none.
 pub(crate) fn with_port(advertise: &str, port: u16) -> String {
     if host(advertise) == advertise { format!("{advertise}:{port}") } else { advertise.to_owned() }
 }
@@ -56,13 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_found_by_the_way_to_the_store() {
+    fn an_address_is_found_from_the_route_to_the_store() {
         assert_eq!(local_address("http://127.0.0.1:2379").unwrap(), IpAddr::from([127, 0, 0, 1]));
         assert!(local_address("http://nowhere.invalid:2379").is_err());
     }
 
     #[test]
-    fn the_host_is_told_from_the_port_in_each_form() {
+    fn host_and_port_are_split_in_each_form() {
         for (advertise, expected) in [
             ("b1", "b1"),
             ("b1:3181", "b1"),

@@ -1,7 +1,7 @@
-//! One bookie as a process of its own, over metadata that it shares with the rest of a cluster.
+//! Runs one bookie as its own process, using the metadata store that it shares with the cluster.
 //!
-//! Called by: `magnetar bookie`.
-//! Must never know: how a bookie does its work; this connects it to the cluster, waits, and stops it.
+//! `magnetar bookie` calls this module. It connects the bookie to the cluster, waits, and stops it, without
+//! depending on the bookie's internals.
 
 pub(crate) mod address;
 mod recovery;
@@ -24,14 +24,15 @@ use crate::metadata;
 use crate::security::Security;
 use crate::standalone::StopSignals;
 
-/// For a stop in order: below the 30 s after which service managers kill. What is cut short is replayed at the next start.
+/// Timeout for a graceful shutdown. It is below the 30 s after which service managers kill a process.
+/// Unflushed data is replayed from the journal at the next start.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
-/// What a user may set.
+/// The user-configurable settings of a bookie process.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) metadata: metadata::Settings,
-    /// Directories, and all that has nothing to do with the cluster.
+    /// The directories and all other settings that are local to this bookie.
     pub(crate) bookie: magnetar_bookie::Config,
     pub(crate) security: Security,
     pub(crate) bind: IpAddr,
@@ -42,32 +43,34 @@ pub(crate) struct Config {
     pub(crate) bookie_id: Option<BookieId>,
     pub(crate) rack: Option<String>,
     pub(crate) session_timeout: Duration,
-    /// `None`: this process takes no part in re-replication.
+    /// Auto-recovery settings, or `None` if this process takes no part in re-replication.
     pub(crate) auto_recovery: Option<Settings>,
 }
 
-/// A running bookie and its way to the cluster.
+/// A running bookie with its connection to the cluster.
 pub(crate) struct Role {
     bookie: Bookie,
     recovery: Option<Recovery>,
-    /// `host[:port]`.
+    /// The advertised address, as `host[:port]`.
     advertised: String,
-    /// Outlives the bookie, which signs off here.
+    /// The metadata store connection. It outlives the bookie, which needs it to deregister.
     _metadata: SharedMetadata,
 }
 
 impl Role {
-    /// Connects to the metadata store, writes what a new cluster lacks, and starts the bookie. When this returns the bookie
-    /// serves and is announced. After an error the process should end.
+    /// Connects to the metadata store, initializes the metadata of a new cluster, and starts the bookie. When
+    /// this returns, the bookie is serving and registered. After an error the process should exit.
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let env = Environment::system();
         config.security.check_own_role(&CredentialsFrom::Nowhere, &env).await?;
         let store = metadata::connect(&config.metadata, "bookie", &env).await?;
-        cluster::initialize(&store, &*env.random).await.context("metadata store")?;
+        cluster::initialize(&store, &*env.random)
+            .await
+            .context("cannot initialize the cluster in the metadata store")?;
         let advertise = match config.advertise {
             Some(advertise) => advertise,
             None if config.bind.is_unspecified() => {
-                address::towards(config.metadata.config("bookie")?.endpoints).await?.to_string()
+                address::routing_to(config.metadata.config("bookie")?.endpoints).await?.to_string()
             }
             None => config.bind.to_string(),
         };
@@ -95,7 +98,7 @@ impl Role {
         Ok(Self { bookie, recovery, advertised: advertise, _metadata: store })
     }
 
-    /// The line that tells scripts who this is and where to connect.
+    /// Returns the ready line, from which scripts read the bookie's id and addresses.
     pub(crate) fn ready_line(&self) -> String {
         let (advertised, bookie) = (&self.advertised, &self.bookie);
         let address = address::with_port(advertised, bookie.local_addr().port());
@@ -110,22 +113,24 @@ impl Role {
         line
     }
 
-    /// Serves until SIGTERM or SIGINT, then stops in order. A bookie that can no longer make entries durable ends the
-    /// process with an error: its restart replays the journal.
+    /// Serves until a stop signal arrives, then shuts down gracefully. Returns an error if the bookie becomes
+    /// unable to store entries durably; the next start replays the journal.
     pub(crate) async fn serve(mut self, mut signals: StopSignals) -> anyhow::Result<()> {
         tokio::select! {
             () = signals.received() => {}
             () = recovery::follow_draining(self.recovery.as_ref(), &self.bookie) => {}
-            error = self.bookie.failed() => anyhow::bail!("{error}: check its disk, then start again"),
+            error = self.bookie.failed() => anyhow::bail!("{error}; check the bookie's disk, then restart it"),
         }
-        signals.end_at_the_next();
+        signals.exit_on_second_signal();
         tracing::info!("stopping");
         if let Some(recovery) = self.recovery.take() {
             recovery.stop().await;
         }
         match tokio::time::timeout(STOP_MAX, self.bookie.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the bookie will replay its journal at the next start"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "the bookie did not shut down cleanly; it will replay its journal at the next start")
+            }
             Err(_) => tracing::warn!(
                 "the bookie did not flush in time; it will replay its journal at the next start"
             ),
@@ -134,10 +139,11 @@ impl Role {
     }
 }
 
-/// What to do where a bookie's data are not there and nobody has said that they are lost.
+/// Returns the error message for a known bookie that has empty directories and has not been readmitted.
 fn emptied(bookie: &BookieId) -> String {
     format!(
-        "bookie {bookie} is known to the cluster, but its data directories are empty: mount its disk or bring back its data; \
-         if they are lost, run `magnetar bookie readmit {bookie}`, then start it again"
+        "bookie {bookie} is known to the cluster, but its data directories are empty; mount its disk or \
+         restore its data. If the data is lost, run `magnetar bookie readmit {bookie}`, then start the \
+         bookie again"
     )
 }

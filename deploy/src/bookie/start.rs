@@ -1,7 +1,7 @@
-//! Starting a bookie over a cluster's metadata, also one whose disk is lost.
+//! Starts a bookie against a cluster's metadata, including a bookie that lost its disk.
 //!
-//! Called by: every role that holds bookies.
-//! Must never know: which ledgers lack copies; it asks `magnetar_ledger::replication` whether the bookie may start.
+//! The bookie and standalone roles both use this module. `magnetar_ledger::replication` decides whether the
+//! bookie may start.
 
 use anyhow::Context;
 use magnetar_bookie::{Bookie, Config, IdentityError, StartError};
@@ -13,8 +13,8 @@ use magnetar_proto::bookkeeper::BookieId;
 
 use super::recovery;
 
-/// Starts a bookie. One that the cluster knows and whose directories are empty comes back into its place if its data were said
-/// to be lost; else `emptied` tells the user what to do.
+/// Starts a bookie. A known bookie with empty directories rejoins only if it has been readmitted; otherwise
+/// this fails with the message that `emptied` returns.
 pub(crate) async fn start(
     config: Config,
     store: &SharedMetadata,
@@ -28,23 +28,24 @@ pub(crate) async fn start(
         Err(StartError::Identity(IdentityError::DataLost { bookie })) => {
             let readmitted = readmission::readmit(client, &bookie).await?;
             let ledgers = readmitted.with_context(|| emptied(&bookie))?;
-            tracing::warn!(%bookie, ledgers, "this bookie has lost its data; its ledgers are marked to get their copies back");
+            tracing::warn!(%bookie, ledgers, "this bookie has lost its data; its ledgers are marked for re-replication");
             Bookie::start(config, store.clone(), env.clone()).await?
         }
         Err(StartError::Identity(IdentityError::Missing { dir })) if dir == config.journal_dir => {
             let ledgers: Vec<_> = config.ledger_dirs.iter().map(|dir| dir.display().to_string()).collect();
             anyhow::bail!(
-                "the journal directory {} is empty, and the ledgers in {} are not whole without it: bring back its data; if \
-                 they are lost, remove these ledger directories as well, then `magnetar bookie readmit ID`",
+                "the journal directory {} is empty, and the ledgers in {} are incomplete without it; \
+                 restore the journal. If it is lost, also remove these ledger directories, then run \
+                 `magnetar bookie readmit ID`",
                 dir.display(),
                 ledgers.join(", ")
             )
         }
         started => started?,
     };
-    // It has its data, or has begun anew: what was said of it holds no more.
+    // The bookie either has its data or has rejoined, so any readmission record is obsolete.
     if let Err(error) = readmission::withdraw(store, bookie.id()).await {
-        tracing::warn!(bookie = %bookie.id(), %error, "that this bookie had lost its data cannot be taken back now; the next start does it");
+        tracing::warn!(bookie = %bookie.id(), %error, "could not remove this bookie's readmission record; retrying at the next start");
     }
     Ok(bookie)
 }

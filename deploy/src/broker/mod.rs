@@ -1,7 +1,7 @@
-//! One broker as a process of its own, over metadata and bookies that it shares with the rest of a cluster.
+//! Runs one broker as its own process, using the metadata store and bookies that it shares with the cluster.
 //!
-//! Called by: `magnetar broker`.
-//! Must never know: how a broker does its work; this connects it to the cluster, waits, and stops it.
+//! `magnetar broker` calls this module. It connects the broker to the cluster, waits, and stops it, without
+//! depending on the broker's internals.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,10 +18,11 @@ use crate::metadata;
 use crate::security::Security;
 use crate::standalone::StopSignals;
 
-/// For a stop in order, bundles handed over: below the 30 s after which service managers kill.
+/// Timeout for a graceful shutdown, including the handover of bundles. It is below the 30 s after which
+/// service managers kill a process.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
-/// What a user may set.
+/// The user-configurable settings of a broker process.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) metadata: metadata::Settings,
@@ -50,14 +51,15 @@ pub(crate) struct Role {
 }
 
 impl Role {
-    /// Connects to the metadata store, writes what a new cluster lacks, and starts the broker. When this returns clients are
-    /// served and the other brokers know of this one. After an error the process should end.
+    /// Connects to the metadata store, initializes the metadata of a new cluster, and starts the broker. When
+    /// this returns, the broker is serving and registered. After an error the process should exit.
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         anyhow::ensure!(
             config.ack_quorum >= 1
                 && config.ack_quorum <= config.write_quorum
                 && config.write_quorum <= config.ensemble,
-            "--ensemble {} --write-quorum {} --ack-quorum {}: each must be at least the next, and the last at least 1",
+            "--ensemble {} --write-quorum {} --ack-quorum {} is invalid: the values must satisfy ensemble \
+             >= write quorum >= ack quorum >= 1",
             config.ensemble,
             config.write_quorum,
             config.ack_quorum
@@ -65,15 +67,17 @@ impl Role {
         let env = Environment::system();
         anyhow::ensure!(
             !config.security.tls_required || config.security.peer_tls.is_some(),
-            "--tls-required needs --tls-ca: brokers call each other"
+            "--tls-required needs --tls-ca, because brokers connect to each other"
         );
         config.security.check_own_role(&config.own_credentials, &env).await?;
         let store = metadata::connect(&config.metadata, "broker", &env).await?;
-        cluster::initialize(&store, &*env.random).await.context("metadata store")?;
+        cluster::initialize(&store, &*env.random)
+            .await
+            .context("cannot initialize the cluster in the metadata store")?;
         let advertise = match config.advertise {
             Some(advertise) => advertise,
             None if config.bind.is_unspecified() => {
-                address::towards(config.metadata.config("broker")?.endpoints).await?.to_string()
+                address::routing_to(config.metadata.config("broker")?.endpoints).await?.to_string()
             }
             None => config.bind.to_string(),
         };
@@ -100,36 +104,36 @@ impl Role {
         };
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
-        let ledgers = ledgers.await.context("ledger client")?;
-        let broker = Broker::start(broker, store, ledgers, env).await.context("broker")?;
+        let ledgers = ledgers.await.context("cannot start the ledger client")?;
+        let broker = Broker::start(broker, store, ledgers, env).await.context("cannot start the broker")?;
         Ok(Self { broker })
     }
 
-    /// The line that tells scripts where to connect.
+    /// Returns the ready line, from which scripts read the addresses to connect to.
     pub(crate) fn ready_line(&self) -> String {
         format!("magnetar broker ready {}", addresses(&self.broker))
     }
 
-    /// Serves until SIGTERM or SIGINT, then hands its bundles over and stops.
+    /// Serves until a stop signal arrives, then hands over the broker's bundles and shuts down.
     pub(crate) async fn serve(self, mut signals: StopSignals) -> anyhow::Result<()> {
         signals.received().await;
-        signals.end_at_the_next();
-        tracing::info!("handing over");
+        signals.exit_on_second_signal();
+        tracing::info!("stopping; handing over bundles to other brokers");
         if tokio::time::timeout(STOP_MAX, self.broker.shutdown()).await.is_err() {
             tracing::warn!(
-                "the broker did not drain in time; its topics are recovered when they are loaded again"
+                "the broker did not shut down in time; its topics are recovered when they are next loaded"
             );
         }
         Ok(())
     }
 }
 
-/// The addresses in the ready line of a broker.
+/// Formats a broker's advertised addresses for the ready line.
 pub(crate) fn addresses(running: &Broker) -> String {
     let broker = running.service();
-    let told = &broker.advertised;
-    let mut line = format!("broker={} http={}", told.broker_url, told.http_url);
-    if let (Some(binary), Some(https)) = (&told.broker_url_tls, &told.http_url_tls) {
+    let advertised = &broker.advertised;
+    let mut line = format!("broker={} http={}", advertised.broker_url, advertised.http_url);
+    if let (Some(binary), Some(https)) = (&advertised.broker_url_tls, &advertised.http_url_tls) {
         line.push_str(&format!(" broker-tls={binary} https={https}"));
         if broker.config.tls.as_ref().is_some_and(|tls| tls.quic) {
             line.push_str(&format!(" quic={}", binary.replacen("+ssl", "+quic", 1)));

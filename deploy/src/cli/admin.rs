@@ -1,6 +1,6 @@
-//! `magnetar admin`: administer a cluster over the REST of one of its brokers.
+//! Implements `magnetar admin`, which administers a cluster through the REST API of one of its brokers.
 //!
-//! Called by: the command line. Must never know: what a verb means; [`crate::admin`] does.
+//! This module only declares the shared flags; [`crate::admin`] defines the individual commands.
 
 use crate::admin::{Output, Request, Rest, top};
 use crate::login::Login;
@@ -10,44 +10,45 @@ use crate::output;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    at: At,
-    /// How answers are printed
+    at: AdminUrl,
+    /// Output format
     #[arg(long, default_value = "table", global = true)]
     output: Output,
     #[command(subcommand)]
-    what: What,
+    what: AdminCommand,
     #[command(flatten)]
     login: Login,
 }
 
-/// Where a broker's REST is.
+/// The `--admin-url` flag, shared by the commands that use the REST API.
 #[derive(Debug, clap::Args)]
-pub(super) struct At {
-    /// A broker's REST; it sends on to the broker that owns what a request is about [default: http://127.0.0.1:8080]
+pub(super) struct AdminUrl {
+    /// URL of any broker's REST API; requests are redirected to the broker that owns the topic or bundle
+    /// [default: http://127.0.0.1:8080]
     #[arg(long, value_name = "URL", env = "MAGNETAR_ADMIN_URL", global = true)]
     pub(super) admin_url: Option<String>,
 }
 
-impl At {
+impl AdminUrl {
     pub(super) fn rest(&self, login: &Login) -> anyhow::Result<Rest> {
         Rest::new(self.admin_url.as_deref().unwrap_or("http://127.0.0.1:8080"), login.clone())
     }
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum AdminCommand {
     #[command(flatten)]
     Request(Request),
-    /// Health, and the busiest or largest topics of all brokers, live
+    /// Show a live view of cluster health and the busiest or largest topics
     Top(top::Args),
 }
 
-/// Sends one request and prints its answer.
+/// Sends one admin request and prints the response, or runs `admin top`.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let (rest, output) = (args.at.rest(&args.login)?, args.output);
     let request = match args.what {
-        What::Request(request) => request,
-        What::Top(top) => return top::run(top, rest, output).await,
+        AdminCommand::Request(request) => request,
+        AdminCommand::Top(top) => return top::run(top, rest, output).await,
     };
     let text = output::waiting(move || request.run(&rest, output)).await?;
     if !text.is_empty() {

@@ -1,4 +1,4 @@
-//! `magnetar broker`: the flags of a broker process.
+//! Declares the flags of `magnetar broker` and starts the broker.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,52 +15,57 @@ use crate::standalone::StopSignals;
 /// Flags of `magnetar broker`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// TOML file with a table [broker]; flags and environment win over it
+    /// TOML config file with a [broker] table; flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     metadata: super::metadata::Args,
-    /// Name of the cluster; the first start creates it
+    /// Name of the cluster; the cluster is created at the first start
     #[arg(long, default_value = "standalone", value_name = "NAME")]
     cluster: String,
-    /// Address to listen on
+    /// IP address to listen on
     #[arg(long, default_value = "0.0.0.0", value_name = "ADDRESS")]
     bind: IpAddr,
-    /// Port of the Pulsar protocol; 0 takes any free one
+    /// Port for the Pulsar protocol; 0 picks a free port
     #[arg(long, default_value_t = 6650)]
     broker_port: u16,
-    /// Port of the REST API and metrics; 0 takes any free one
+    /// Port for the REST API, the web console and metrics; 0 picks a free port
     #[arg(long, default_value_t = 8080)]
     http_port: u16,
-    /// Host that clients and other brokers dial, where it differs from the address listened on
+    /// Host name or IP address that clients and other brokers connect to [default: the --bind address; if
+    /// that is a wildcard, the local address that routes to the metadata store]
     #[arg(long, value_name = "HOST")]
     advertise: Option<Host>,
-    /// Further addresses for clients that ask for them by name: name=pulsar://host:port, name=pulsar+ssl://host:port
+    /// Additional advertised addresses that clients select by listener name, comma-separated:
+    /// name=pulsar://host:port or name=pulsar+ssl://host:port
     #[arg(long, value_delimiter = ',', value_parser = listener, value_name = "NAME=URL")]
     listeners: Vec<(String, String)>,
-    /// Seconds of silence after which other brokers take this one's bundles (etcd takes 2 at least)
+    /// Duration of this broker's lease in the metadata store, in seconds (2 to 300); other brokers take over
+    /// its bundles if the lease is not renewed in time
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=300), value_name = "SECONDS")]
     lease: u64,
-    /// Bookies that a ledger is spread over
+    /// Ensemble size: the number of bookies that each ledger is spread over
     #[arg(long, default_value_t = 3)]
     ensemble: u32,
-    /// Bookies that store each entry
+    /// Write quorum (replication factor): the number of bookies that store each entry
     #[arg(long, default_value_t = 3)]
     write_quorum: u32,
-    /// Bookies that must have made an entry durable before it is acknowledged
+    /// Ack quorum: the number of bookies that must store an entry durably before it is acknowledged
     #[arg(long, default_value_t = 2)]
     ack_quorum: u32,
-    /// Entries after which a topic begins its next ledger: what is consumed goes by whole ledgers
+    /// Number of entries after which a topic rolls over to a new ledger; consumed data is deleted a whole
+    /// ledger at a time
     #[arg(long, default_value_t = BrokerConfig::default().ledger_entries_max,
           value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
     ledger_entries_max: u64,
-    /// Age at which a topic begins its next ledger (ms, s, m, h)
-    #[arg(long, default_value = "4h", value_parser = super::units::some_time, value_name = "TIME")]
+    /// Ledger age after which a topic rolls over to a new ledger (ms, s, m, h)
+    #[arg(long, default_value = "4h", value_parser = super::units::positive_duration, value_name = "TIME")]
     ledger_age_max: Duration,
-    /// Topics without clients leave memory after about this time (ms, s, m, h)
-    #[arg(long, default_value = "5m", value_parser = super::units::some_time, value_name = "TIME")]
+    /// Approximate time after which a topic without clients is unloaded from memory (ms, s, m, h)
+    #[arg(long, default_value = "5m", value_parser = super::units::positive_duration, value_name = "TIME")]
     idle_topics: Duration,
-    /// File with the token of a superuser, which this broker shows to others instead of its certificate
+    /// File with a superuser token that this broker uses to authenticate to other brokers [default:
+    /// authenticate with --tls-cert]
     #[arg(long, value_name = "FILE")]
     auth_own_token: Option<PathBuf>,
     #[command(flatten)]
@@ -83,11 +88,12 @@ fn listener(text: &str) -> Result<(String, String), String> {
             let url = url.parse::<ServiceUrl>().map_err(|error| error.to_string())?;
             Ok((name.into(), url.to_string()))
         }
-        _ => Err("write name=pulsar://host:port".into()),
+        _ => Err("expected name=pulsar://host:port or name=pulsar+ssl://host:port".into()),
     }
 }
 
-/// A name may have an address with TLS and one without. Of two of a kind the later one counts.
+/// Groups listener URLs by name. A name may have one TLS URL and one plaintext URL; if it has two of the same
+/// kind, the later one is used.
 fn by_name(listeners: Vec<(String, String)>) -> BTreeMap<String, String> {
     let mut named = BTreeMap::new();
     for (name, url) in listeners {
@@ -96,7 +102,7 @@ fn by_name(listeners: Vec<(String, String)>) -> BTreeMap<String, String> {
     named
 }
 
-/// Starts the broker, prints the ready line, and serves until a signal.
+/// Starts the broker, prints the ready line, and serves until a stop signal arrives.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     magnetar_common::telemetry::init();
     let mut signals = StopSignals::install()?;
@@ -126,7 +132,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let role = tokio::select! {
         started = Role::start(config) => started?,
-        // Nothing was promised to anybody yet, so there is nothing to hand over.
+        // The broker has not reported that it is ready, so there are no bundles to hand over.
         () = signals.received() => return Ok(()),
     };
     crate::output::ready(&role.ready_line());

@@ -1,4 +1,5 @@
-//! `magnetar client browse`: prints the messages that a broker finds.
+//! Implements `magnetar client browse`, which searches a topic on the broker and prints the matching
+//! messages.
 
 use std::io::BufRead;
 
@@ -7,60 +8,63 @@ use magnetar_broker::browse::{Id, Line, Message, Progress, Query};
 use magnetar_broker::schemas::Format;
 use magnetar_common::text::{count, from_hex, printable};
 
-use super::admin::At;
+use super::admin::AdminUrl;
 use crate::admin::{Rest, topic_path};
 use crate::output::{self, Status};
 
 const TABLE_PAYLOAD_BYTES: u64 = 1_000;
-/// Shown by `--follow` before the new ones, as `tail -f` does.
+/// Number of existing messages that `--follow` prints before new ones, as `tail -f` does.
 const TAIL: u64 = 10;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "browse")]
 pub(super) struct Args {
-    /// Topic, e.g. events or persistent://public/default/events; partitions are merged by time
+    /// Topic, e.g. events or persistent://public/default/events; partitions are merged by publish time
     topic: String,
-    /// Begin so long ago or at this time: 24h, 2026-01-31, 2026-01-31T08:15:00Z [default: the oldest message]
+    /// Start at this time, relative or absolute: 24h, 2026-01-31, 2026-01-31T08:15:00Z [default: the oldest
+    /// message]
     #[arg(long, value_name = "TIME", conflicts_with = "from")]
     since: Option<String>,
-    /// Begin at this message
+    /// Start at the message with this id
     #[arg(long, value_name = "ID")]
     from: Option<Id>,
-    /// Begin so many messages before the end of each partition
+    /// Start this many messages before the end of each partition
     #[arg(long, value_name = "COUNT")]
     last: Option<u64>,
-    /// Only messages with this key
+    /// Show only messages with this key
     #[arg(short, long)]
     key: Option<String>,
-    /// Only messages with this text in the decoded payload, the key or a property's value
+    /// Show only messages that contain this text in the decoded payload, the key or a property value
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
-    /// Only messages with this property or field of the payload, e.g. customer.id=7; may be given more than once
+    /// Show only messages in which a property or payload field has this value, e.g. customer.id=7; may be
+    /// repeated
     #[arg(long = "where", value_name = "NAME=VALUE")]
     conditions: Vec<String>,
-    /// Only messages that this subscription has not acknowledged
+    /// Show only messages that this subscription has not acknowledged
     #[arg(short, long)]
     subscription: Option<String>,
-    /// End after so many messages
+    /// Stop after this many matching messages [default: no limit]
     #[arg(short, long, value_name = "COUNT")]
     num: Option<u64>,
-    /// Wait for new messages; begins with the last 10 unless told where
+    /// Keep waiting for new messages; starts with the last 10 unless --since, --from, --last or
+    /// --subscription is given
     #[arg(short, long)]
     follow: bool,
-    /// How messages are printed
+    /// Output format
     #[arg(short, long, default_value = "table")]
     output: Output,
     #[command(flatten)]
-    pub(super) at: At,
+    pub(super) at: AdminUrl,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Output {
     /// Id, time, key, properties, and the first 1,000 bytes of the payload
     Table,
-    /// An object a line
+    /// One JSON object per line
     Json,
-    /// The payload's own bytes, and a line end; a terminal gets control characters as escapes
+    /// The raw payload bytes and a newline; on a terminal, control characters are escaped
     Raw,
 }
 
@@ -91,16 +95,18 @@ pub(super) fn run(rest: &Rest, args: Args) -> Result<()> {
         }
     })?;
     match (found, end.searched) {
-        (0, 0) if query.subscription.is_none() => {
-            output::error("no message is stored there; only a subscription or a retention keeps messages")
-        }
-        (0, searched) => output::error(&format!("none found among {} messages", count(searched))),
+        (0, 0) if query.subscription.is_none() => output::error(
+            "no stored messages found; messages are kept only while a subscription or a retention \
+                 policy needs them",
+        ),
+        (0, searched) => output::error(&format!("no match among {} messages", count(searched))),
         _ => {}
     }
     Ok(())
 }
 
-/// Blocks until the search has ended, and shows its progress meanwhile.
+/// Runs a search on the broker and calls `take` for each matching message. Blocks until the search ends, and
+/// shows its progress on the terminal.
 pub(super) fn each(
     rest: &Rest,
     topic: &str,
@@ -108,27 +114,31 @@ pub(super) fn each(
     mut take: impl FnMut(Message) -> Result<()>,
 ) -> Result<Progress> {
     let (mut status, mut last) = (Status::default(), None);
-    let mut reason = "the broker has closed the connection".to_owned();
+    let mut reason = "the broker closed the connection".to_owned();
     for line in rest.stream(format!("{}/messages?{query}", topic_path(topic)?))?.lines().map_while(Result::ok)
     {
         status.clear();
-        match serde_json::from_str(&line).context("the answer is not Magnetar's; check --admin-url")? {
+        match serde_json::from_str(&line)
+            .context("the response does not come from a Magnetar broker; check --admin-url")?
+        {
             Line::Message(message) => {
                 last = Some(message.id);
                 take(message)?;
             }
             Line::Progress(Progress { searched, entries_left, .. }) => status.show(&format!(
-                "{} messages searched, {} entries to go",
+                "{} messages searched, {} entries remaining",
                 count(searched),
                 count(entries_left)
             )),
             Line::End(end) => return Ok(end),
-            Line::Error(told) => reason = told,
+            Line::Error(error) => reason = error,
         }
     }
     bail!(
-        "the search is not complete: {reason}; {}",
-        last.map_or("try again".into(), |id| format!("it came as far as {id}: begin there with --from"))
+        "the search is incomplete: {reason}; {}",
+        last.map_or("retry the command".into(), |id| format!(
+            "the last message found was {id}, so resume with --from {id}"
+        ))
     )
 }
 
@@ -136,13 +146,15 @@ fn print_raw(message: &Message) -> Result<()> {
     if let Some(note) = &message.note {
         output::error(&format!("message {} is {note}", message.id));
     }
-    output::print_bytes(&[&from_hex(&message.payload).context("the broker has sent no hex")?])
+    output::print_bytes(&[
+        &from_hex(&message.payload).context("the broker sent a payload that is not valid hex")?
+    ])
 }
 
-/// Rows are printed as they come, so a column widens when it must.
+/// A table of messages that is printed row by row, so a column widens when a later row needs more space.
 #[derive(Default)]
 struct Table {
-    /// `None` before the head.
+    /// Current column widths, or `None` until the header row has been printed.
     widths: Option<[usize; 4]>,
 }
 

@@ -1,7 +1,8 @@
-//! `magnetar bundle`: one archive for a bug report.
+//! Implements `magnetar bundle`, which writes a diagnostic archive for a bug report.
 //!
-//! It takes only what is listed here. Messages, properties and files of keys are never read, and of settings only numbers and
-//! switches are kept: any text could be a secret in the wrong place.
+//! The archive contains only the sources listed in this file. Messages, properties and key files are never
+//! read. Only numeric and boolean setting values are included, because any text value could be a misplaced
+//! secret.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -15,25 +16,25 @@ use crate::admin::topic_path;
 use crate::output::{self, Status};
 use crate::settings;
 
-const OF_THE_BROKER: [(&str, &str); 5] = [
+const BROKER_ENDPOINTS: [(&str, &str); 5] = [
     ("overview.json", "/admin/v2/broker-stats/overview?limit=200"),
     ("metrics.txt", "/metrics/summary"),
     ("process.json", "/admin/v2/broker-stats/mbeans"),
     ("configuration.json", "/admin/v2/brokers/configuration/runtime"),
     ("racks.json", "/admin/v2/bookies/racks-info"),
 ];
-const OF_A_TOPIC: [&str; 3] = ["why", "timeline", "internalStats"];
-const OF_THE_MACHINE: [&str; 4] = ["/proc/version", "/proc/loadavg", "/proc/meminfo", "/proc/self/limits"];
+const TOPIC_ENDPOINTS: [&str; 3] = ["why", "timeline", "internalStats"];
+const MACHINE_FILES: [&str; 4] = ["/proc/version", "/proc/loadavg", "/proc/meminfo", "/proc/self/limits"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The archive to write; it must not exist
+    /// Path of the archive to write; the file must not exist yet
     #[arg(default_value = "magnetar-bundle.tar.gz")]
     file: PathBuf,
-    /// Add the ledgers and cursors of this topic or partition; may be given more than once
+    /// Include the ledger and cursor state of this topic or partition; may be repeated
     #[arg(long)]
     topic: Vec<String>,
-    /// Add the settings of this file, without their texts
+    /// Include the settings of this config file; text values are omitted
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -42,13 +43,14 @@ pub(crate) struct Args {
 
 pub(super) async fn run(args: Args) -> Result<()> {
     let (rest, mut status) = (args.doctor.rest()?, Status::default());
-    let mut calls = Vec::from(OF_THE_BROKER.map(|(name, path)| (name.to_owned(), path.to_owned())));
+    let mut calls = Vec::from(BROKER_ENDPOINTS.map(|(name, path)| (name.to_owned(), path.to_owned())));
     for (number, topic) in (1..).zip(&args.topic) {
         let path = topic_path(topic)?;
-        calls
-            .extend(OF_A_TOPIC.map(|call| (format!("topic-{number}/{call}.json"), format!("{path}/{call}"))));
+        calls.extend(
+            TOPIC_ENDPOINTS.map(|call| (format!("topic-{number}/{call}.json"), format!("{path}/{call}"))),
+        );
     }
-    let machine = OF_THE_MACHINE.map(|path| std::fs::read_to_string(path).unwrap_or_default()).join("\n");
+    let machine = MACHINE_FILES.map(|path| std::fs::read_to_string(path).unwrap_or_default()).join("\n");
     let mut files = vec![
         ("machine.txt".to_owned(), machine),
         ("settings.txt".into(), settings(args.config).unwrap_or_else(|error| error.to_string())),
@@ -63,7 +65,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
         .await?;
     let mut missing = 0;
     for (name, path) in calls {
-        status.show(&format!("asking for {name}"));
+        status.show(&format!("fetching {name}"));
         match tokio::task::block_in_place(|| rest.text(&path)) {
             Ok(text) => files.push((name, text)),
             Err(error) => {
@@ -77,9 +79,10 @@ pub(super) async fn run(args: Args) -> Result<()> {
     let name = args.file.display();
     File::create_new(&args.file)
         .and_then(|file| write(file, &files))
-        .with_context(|| format!("cannot write {name}; name a new file"))?;
+        .with_context(|| format!("cannot write {name}; choose a writable path that does not exist yet"))?;
     output::print(&format!(
-        "{name} has {} files ({missing} could not be had). It names hosts and topics, and holds no message or secret",
+        "wrote {name} with {} files ({missing} could not be collected). It contains host and topic names, \
+         but no messages or secrets",
         files.len()
     ))
 }
@@ -90,9 +93,9 @@ fn settings(config: Option<PathBuf>) -> Result<String> {
     all.retain(|(name, _)| name.starts_with("MAGNETAR_"));
     for (role, table) in config.map(settings::File::load).transpose()?.unwrap_or_default().tables {
         let values = table.as_table().into_iter().flatten();
-        all.extend(
-            values.map(|(key, value)| (format!("{role}.{key}"), settings::typed(value).unwrap_or_default())),
-        );
+        all.extend(values.map(|(key, value)| {
+            (format!("{role}.{key}"), settings::as_flag_value(value).unwrap_or_default())
+        }));
     }
     let line = |(name, value): (String, String)| {
         let is_plain =
@@ -104,7 +107,8 @@ fn settings(config: Option<PathBuf>) -> Result<String> {
     Ok(all.into_iter().map(line).collect())
 }
 
-/// Errors repeat a URL as it was typed, perhaps with a password.
+/// Removes a `user:password@` prefix from a word. Error messages repeat URLs as typed, so they may contain a
+/// password.
 fn without_login(word: &str) -> &str {
     word.rsplit('@').next().unwrap_or(word)
 }

@@ -1,7 +1,6 @@
-//! `magnetar client`: publish and receive by hand.
+//! Implements `magnetar client`, which publishes and consumes messages from the command line.
 //!
-//! Called by: the command line.
-//! Must never know: frames; it speaks to a broker through [`crate::client`].
+//! All Pulsar protocol traffic goes through [`crate::client`]; this module does not handle frames.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read};
@@ -12,7 +11,7 @@ use bytes::Bytes;
 use magnetar_common::Environment;
 use tokio::task::block_in_place;
 
-use super::admin::At;
+use super::admin::AdminUrl;
 use super::{browse, send};
 use crate::client::{Batching, Client, Consumer, Message, Producer, SubType, Subscribe};
 use crate::login::Login;
@@ -20,11 +19,11 @@ use crate::output;
 use crate::standalone::StopSignals;
 
 const LOCAL_URL: &str = "pulsar://127.0.0.1:6650";
-/// Messages in flight while publishing by hand.
+/// Maximum number of messages per producer that `client produce` sends without a receipt.
 const IN_FLIGHT_MAX: usize = 1000;
-/// One batch at most; the official clients' defaults.
+/// Batch size limits, equal to the defaults of the official clients.
 const BATCHING: Batching = Batching::UpTo { messages: 1000, bytes: 128 * 1024 };
-/// Messages on their way to us while receiving by hand.
+/// Receiver queue size of `client consume`, in messages.
 const QUEUE: u32 = 1000;
 
 /// Flags of `magnetar client`.
@@ -32,7 +31,7 @@ const QUEUE: u32 = 1000;
 pub(crate) struct Args {
     #[command(subcommand)]
     verb: Verb,
-    /// Where the cluster is: pulsar://, pulsar+ssl:// or pulsar+quic://
+    /// Service URL of the cluster: pulsar://, pulsar+ssl:// or pulsar+quic://
     #[arg(
         long,
         global = true,
@@ -48,11 +47,11 @@ pub(crate) struct Args {
 enum Verb {
     /// Publish messages
     Produce(ProduceArgs),
-    /// Receive, print and acknowledge messages, one line each
+    /// Receive, print and acknowledge messages, one per line
     Consume(ConsumeArgs),
-    /// Show and search stored messages; no subscription is made, and no cursor moves
+    /// Show and search stored messages without creating a subscription or moving a cursor
     Browse(browse::Args),
-    /// Publish a changed copy of a stored message, or replay a changed dead letter
+    /// Publish an edited copy of a stored message, or replay an edited dead letter
     Send(send::Args),
 }
 
@@ -60,16 +59,16 @@ enum Verb {
 struct ProduceArgs {
     /// Topic, e.g. events or persistent://public/default/events
     topic: String,
-    /// A message; may be given more than once
+    /// Message payload; may be repeated
     #[arg(short, long = "messages", value_name = "TEXT", conflicts_with = "file")]
     messages: Vec<String>,
-    /// Publish each line of a file; "-" reads standard input
+    /// Publish each line of this file as a message; "-" reads standard input
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// How often to publish all of it
+    /// Number of times to publish the given messages
     #[arg(short, long, default_value_t = 1, value_name = "COUNT")]
     num: u64,
-    /// Key of every message
+    /// Key to set on every message [default: no key]
     #[arg(short, long)]
     key: Option<String>,
 }
@@ -78,21 +77,21 @@ struct ProduceArgs {
 struct ConsumeArgs {
     /// Topic, e.g. events or persistent://public/default/events
     topic: String,
-    /// Name of the subscription; created when missing
+    /// Name of the subscription; it is created if it does not exist
     #[arg(short, long)]
     subscription: String,
-    /// How many messages to receive before ending; 0 receives until interrupted
+    /// Number of messages to receive before exiting; 0 receives until interrupted
     #[arg(short, long, default_value_t = 1, value_name = "COUNT")]
     num: u64,
-    /// How the subscription shares messages among its consumers
+    /// Subscription type
     #[arg(short = 't', long = "type", default_value = "exclusive")]
     kind: Kind,
-    /// Where a new subscription begins
+    /// Initial position, if the subscription is new
     #[arg(short, long, default_value = "latest")]
     position: Position,
 }
 
-/// A subscription type, as typed.
+/// The value of `--type`: a subscription type.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum Kind {
     Exclusive,
@@ -113,22 +112,22 @@ impl From<Kind> for SubType {
     }
 }
 
-/// Where a new subscription begins, as typed.
+/// The value of `--position`: the initial position of a new subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Position {
     Earliest,
     Latest,
 }
 
-/// Runs the verb to its end, or until a signal.
+/// Runs a `magnetar client` subcommand until it finishes or a stop signal arrives.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = Client::new(&args.service_url, &args.login, Environment::system())?;
-    let rest = |at: &At| {
-        // The default would be another cluster than the one that is meant.
+    let rest = |at: &AdminUrl| {
+        // With a remote --service-url, the default admin URL would reach a different cluster.
         let is_local = [LOCAL_URL, "pulsar://localhost:6650"].contains(&args.service_url.as_str());
         ensure!(
             is_local || at.admin_url.is_some(),
-            "this works over HTTP: name the HTTP port of {} with --admin-url",
+            "this command uses the REST API; pass the HTTP address of {} with --admin-url",
             args.service_url
         );
         at.rest(&args.login)
@@ -154,7 +153,7 @@ async fn produce(client: &Client, args: ProduceArgs) -> anyhow::Result<()> {
         for payload in &payloads {
             let chosen = partition_of(args.key.as_deref(), sent, producers.len());
             let producer = &mut producers[chosen];
-            make_room(producer).await?;
+            wait_for_capacity(producer).await?;
             producer.send(Message { payload: payload.clone(), key: args.key.clone() }, ())?;
             sent += 1;
         }
@@ -165,11 +164,11 @@ async fn produce(client: &Client, args: ProduceArgs) -> anyhow::Result<()> {
         producer.close(drop).await?;
         stored += waiting;
     }
-    tracing::debug!(stored, "the last messages are stored");
+    tracing::debug!(stored, "received the receipts of the remaining messages");
     output::print(&format!("{sent} messages published to {}", args.topic))
 }
 
-async fn make_room(producer: &mut Producer<()>) -> anyhow::Result<()> {
+async fn wait_for_capacity(producer: &mut Producer<()>) -> anyhow::Result<()> {
     while producer.outstanding() >= IN_FLIGHT_MAX {
         producer.flush();
         producer.receipt().await?;
@@ -177,11 +176,12 @@ async fn make_room(producer: &mut Producer<()>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Messages of one key go to one partition, chosen as the official clients do; the others take turns.
+/// Chooses the partition of a message. A keyed message is hashed as in the official clients; messages without
+/// a key are distributed round-robin.
 fn partition_of(key: Option<&str>, turn: usize, partitions: usize) -> usize {
     match key {
         Some(key) => {
-            // The sign bit is cut off because Java's hash is a signed number.
+            // The sign bit is cleared because Java's hash is a signed number.
             let hash = magnetar_proto::checksum::murmur3_32(key.as_bytes()) & 0x7fff_ffff;
             hash as usize % partitions
         }
@@ -192,19 +192,19 @@ fn partition_of(key: Option<&str>, turn: usize, partitions: usize) -> usize {
 fn payloads(args: &ProduceArgs) -> anyhow::Result<Vec<Bytes>> {
     let Some(file) = &args.file else {
         if args.messages.is_empty() {
-            anyhow::bail!("nothing to publish: give -m TEXT or --file FILE");
+            anyhow::bail!("nothing to publish; pass -m TEXT or --file FILE");
         }
         return Ok(args.messages.iter().map(|text| Bytes::from(text.clone())).collect());
     };
     if file.as_os_str() == "-" {
-        return lines(std::io::stdin().lock()).context("standard input");
+        return lines(std::io::stdin().lock()).context("cannot read standard input");
     }
     let source =
         std::fs::File::open(file).with_context(|| format!("cannot read --file {}", file.display()))?;
-    lines(source).with_context(|| format!("file {}", file.display()))
+    lines(source).with_context(|| format!("cannot read --file {}", file.display()))
 }
 
-/// One payload a line, without its line end.
+/// Reads one payload per line, without the newline.
 fn lines(source: impl Read) -> std::io::Result<Vec<Bytes>> {
     let mut source = BufReader::new(source);
     let mut payloads = Vec::new();
@@ -243,16 +243,16 @@ async fn consume(client: &Client, args: ConsumeArgs) -> anyhow::Result<()> {
     outcome
 }
 
-/// Prints and acknowledges until `wanted` messages (0: without end) have come. What is left of a batch then stays in the
-/// subscription.
+/// Prints and acknowledges messages until `wanted` have been received (0 means no limit). The rest of the
+/// last batch stays unacknowledged in the subscription.
 async fn receive(consumers: &mut VecDeque<Consumer>, wanted: u64) -> anyhow::Result<()> {
     let mut received = 0;
     while wanted == 0 || received < wanted {
         let (index, entry) = next_entry(consumers).await?;
         match entry.messages() {
             Ok(messages) => {
-                let room = if wanted == 0 { u64::MAX } else { wanted - received };
-                let taken = messages.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+                let remaining = if wanted == 0 { u64::MAX } else { wanted - received };
+                let taken = messages.len().min(usize::try_from(remaining).unwrap_or(usize::MAX));
                 for message in &messages[..taken] {
                     print(message.key.as_deref(), &message.payload)?;
                 }
@@ -274,9 +274,9 @@ async fn receive(consumers: &mut VecDeque<Consumer>, wanted: u64) -> anyhow::Res
     Ok(())
 }
 
-/// Whatever partition has an entry first; cancel-safe because receiving is.
+/// Returns the next entry from any consumer, with that consumer's index. Cancel-safe.
 async fn next_entry(consumers: &mut VecDeque<Consumer>) -> anyhow::Result<(usize, crate::client::Entry)> {
-    // One partition stays first only until it has delivered, so that a busy one does not starve the rest.
+    // Rotating the consumers keeps a busy partition from starving the others.
     consumers.rotate_left(1);
     let mut waiting = consumers.iter_mut().map(|consumer| Box::pin(consumer.receive())).collect::<Vec<_>>();
     let (index, entry) = std::future::poll_fn(|context| {
@@ -291,7 +291,7 @@ async fn next_entry(consumers: &mut VecDeque<Consumer>) -> anyhow::Result<(usize
     Ok((index, entry?))
 }
 
-/// `key<TAB>payload`, or the payload alone.
+/// Prints `key<TAB>payload`, or only the payload if the message has no key.
 fn print(key: Option<&str>, payload: &[u8]) -> anyhow::Result<()> {
     match key {
         Some(key) => output::print_bytes(&[key.as_bytes(), b"\t", payload]),
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_stick_to_a_partition_and_the_rest_takes_turns() {
+    fn keys_stick_to_a_partition_and_unkeyed_messages_go_round_robin() {
         assert_eq!(partition_of(Some("a"), 0, 7), partition_of(Some("a"), 5, 7));
         assert_eq!((0..4).map(|turn| partition_of(None, turn, 3)).collect::<Vec<_>>(), [0, 1, 2, 0]);
     }

@@ -1,35 +1,35 @@
-//! `magnetar context`: saves, lists and chooses contexts.
+//! Implements `magnetar context`, which saves, lists and selects contexts.
 
 use anyhow::Result;
 
 use crate::admin::Rest;
 use crate::contexts::Contexts;
 use crate::login::Login;
-use crate::{output, surroundings};
+use crate::{env_vars, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Save a cluster's addresses and credentials under a name, in place of what it had
+    /// Save a cluster's addresses and credentials under a name, replacing any context of that name
     Set {
         /// Name of the context
         name: String,
-        /// Its REST, e.g. https://broker:8443
+        /// URL of the cluster's REST API, e.g. https://broker:8443
         #[arg(long, value_name = "URL")]
         admin_url: String,
-        /// Its port for clients, e.g. pulsar+ssl://broker:6651
+        /// Service URL for clients, e.g. pulsar+ssl://broker:6651
         #[arg(long, value_name = "URL")]
         service_url: String,
         #[command(flatten)]
         login: Login,
     },
-    /// Have the tools use a context from now on
+    /// Select the context that admin, client, perf, doctor and bundle use by default
     Use {
-        /// Name of the context; without one, none is used
+        /// Name of the context; omit it to use no context
         name: Option<String>,
     },
-    /// The saved contexts; a star marks the one in use
+    /// List the saved contexts; an asterisk marks the current one
     List,
-    /// Forget a context
+    /// Delete a saved context
     Remove {
         /// Name of the context
         name: String,
@@ -37,7 +37,7 @@ pub(crate) enum Verb {
 }
 
 pub(super) fn run(verb: Verb) -> Result<()> {
-    let mut contexts = Contexts::load(&surroundings::variable)?;
+    let mut contexts = Contexts::load(&env_vars::variable)?;
     match verb {
         Verb::List => return list(&contexts),
         Verb::Set { name, admin_url, service_url, login } => {

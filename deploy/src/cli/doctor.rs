@@ -1,4 +1,4 @@
-//! `magnetar doctor`: its flags, and the order of its checks.
+//! Declares the flags of `magnetar doctor` and runs its checks in order.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use tokio::task::block_in_place;
 
-use super::admin::At;
+use super::admin::AdminUrl;
 use crate::admin::Rest;
 use crate::doctor::{Finding, cluster, machine};
 use crate::login::Login;
@@ -16,14 +16,16 @@ use crate::output;
 #[derive(Debug, clap::Args)]
 #[group(id = "doctor")]
 pub(crate) struct Args {
-    /// Folders whose disks are measured: that of a standalone, or a bookie's journal and ledgers
+    /// Directories whose disks are measured, comma-separated: a standalone's data directory, or a bookie's
+    /// journal and ledger directories
     #[arg(long, default_value = "./data", value_delimiter = ',', value_name = "DIR")]
     data_dir: Vec<PathBuf>,
-    /// Ports that must be free [default: 6650 and 8080, if no broker answers on this machine]
+    /// Ports that must be free, comma-separated [default: 6650 and 8080, if no broker responds on this
+    /// machine]
     #[arg(long, value_delimiter = ',', value_name = "PORT")]
     ports: Vec<u16>,
     #[command(flatten)]
-    at: At,
+    at: AdminUrl,
     #[command(flatten)]
     metadata: super::metadata::Args,
     #[command(flatten)]
@@ -35,31 +37,31 @@ impl Args {
         self.at.rest(&self.login)
     }
 
-    /// Tells each finding as soon as it is there.
-    pub(super) async fn examine(mut self, mut tell: impl FnMut(Finding) -> Result<()>) -> Result<()> {
+    /// Runs all checks and passes each finding to the callback as soon as it is available.
+    pub(super) async fn examine(mut self, mut report: impl FnMut(Finding) -> Result<()>) -> Result<()> {
         let (rest, is_local) = (self.rest()?, self.at.admin_url.is_none());
         block_in_place(|| {
             self.data_dir
                 .iter()
                 .flat_map(|folder| machine::disk(folder))
                 .chain(machine::limits())
-                .try_for_each(&mut tell)?;
+                .try_for_each(&mut report)?;
             let reached = cluster::reach(&rest, !is_local);
             if reached.is_err() && is_local && self.ports.is_empty() {
                 self.ports = vec![6650, 8080];
             }
-            self.ports.iter().copied().map(machine::port).try_for_each(&mut tell)?;
+            self.ports.iter().copied().map(machine::port).try_for_each(&mut report)?;
             reached
                 .map_or_else(|absent| vec![absent], |()| cluster::brokers(&rest))
                 .into_iter()
-                .try_for_each(&mut tell)
+                .try_for_each(&mut report)
         })?;
         let etcd = Settings::from(self.metadata);
-        if etcd.url.is_some() { tell(cluster::etcd(&etcd).await) } else { Ok(()) }
+        if etcd.url.is_some() { report(cluster::etcd(&etcd).await) } else { Ok(()) }
     }
 }
 
-/// Ends with 1 if a check has failed; warnings do not count.
+/// Prints all findings. Returns exit code 1 if a check failed; warnings do not affect the exit code.
 pub(super) async fn run(args: Args) -> Result<ExitCode> {
     let mut has_failed = false;
     let print = |finding: Finding| {

@@ -1,4 +1,4 @@
-//! The flags of the listeners for Kafka's clients, of `broker` and `standalone` alike.
+//! Declares the Kafka listener flags that `broker` and `standalone` share.
 
 use anyhow::{Result, ensure};
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, KafkaPort};
@@ -7,31 +7,32 @@ use magnetar_common::topic_name::NamespaceName;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "kafka")]
-#[command(next_help_heading = "Kafka's clients")]
+#[command(next_help_heading = "Kafka protocol")]
 pub(super) struct Args {
-    /// Port of Kafka's protocol, usually 9092; 0 takes any free one [default: off]
+    /// Port for the Kafka protocol, usually 9092; 0 picks a free port [default: off]
     #[arg(long, value_name = "PORT")]
     kafka_port: Option<u16>,
-    /// The same with TLS, usually 9093; needs --tls-cert [default: off]
+    /// Port for the Kafka protocol over TLS, usually 9093; 0 picks a free port; requires --tls-cert [default:
+    /// off]
     #[arg(long, value_name = "PORT")]
     kafka_tls_port: Option<u16>,
-    /// What clients of --kafka-port are told to dial, where it differs from --advertise and that port
+    /// Address advertised to clients of --kafka-port [default: the --advertise host and that port]
     #[arg(long, value_name = "HOST[:PORT]")]
     kafka_advertise: Option<HostPort>,
-    /// The same for --kafka-tls-port
+    /// Address advertised to clients of --kafka-tls-port [default: the --advertise host and that port]
     #[arg(long, value_name = "HOST[:PORT]")]
     kafka_tls_advertise: Option<HostPort>,
-    /// Namespace of groups, and of topics that are named without one
+    /// Namespace for Kafka consumer groups and for topic names that include no namespace
     #[arg(long, default_value = "public/default", value_name = "TENANT/NAMESPACE")]
     kafka_namespace: NamespaceName,
-    /// Partitions of a topic that a client creates without saying how many
+    /// Number of partitions of a topic that a Kafka client creates without specifying a number
     #[arg(long, default_value_t = 1, value_name = "COUNT",
           value_parser = clap::value_parser!(u32).range(1..=i64::from(BrokerConfig::default().max_partitions)))]
     kafka_partitions: u32,
 }
 
 impl Args {
-    /// `None`: no port is asked for.
+    /// Validates the flags and returns the Kafka config, or `None` if neither Kafka port is set.
     pub(super) fn checked(self, has_tls: bool) -> Result<Option<KafkaConfig>> {
         ensure!(has_tls || self.kafka_tls_port.is_none(), "--kafka-tls-port needs --tls-cert and --tls-key");
         let port = |flag: &str, number: Option<u16>, advertise: Option<HostPort>| {

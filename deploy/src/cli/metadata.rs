@@ -1,29 +1,31 @@
-//! The flags that say where the cluster's metadata is.
+//! Declares the flags for connecting to the cluster's metadata store.
 
 use std::path::PathBuf;
 
 use crate::metadata::Settings;
 
-/// Flags of every role that shares a metadata store with other processes.
+/// Flags of every command that connects to a shared metadata store.
 #[derive(Debug, clap::Args)]
 #[group(id = "shared-metadata")]
 pub(super) struct Args {
-    /// Metadata store shared by the cluster: etcd://host:2379[,host:2379...] or etcd:http://host:2379,...
+    /// Address of the cluster's metadata store: etcd://host:2379[,host:2379...] or etcd:http://host:2379,...
     #[arg(long, value_name = "URL")]
     metadata: Option<String>,
-    /// User of the metadata store, where it asks for one
+    /// User name for the metadata store; requires --metadata-password-file [default: no login]
     #[arg(long, value_name = "NAME")]
     metadata_user: Option<String>,
-    /// File with that user's password
+    /// File with the password of --metadata-user
     #[arg(long, value_name = "FILE")]
     metadata_password_file: Option<PathBuf>,
-    /// PEM file of the authority that signed the metadata store's certificate; for etcd:https://... only
+    /// PEM file with the CA certificate that signed the metadata store's certificate; only for
+    /// etcd:https://...
     #[arg(long, value_name = "FILE")]
     metadata_ca: Option<PathBuf>,
-    /// PEM file of our certificate for the metadata store, where it asks for one
+    /// PEM file with the client certificate to present to the metadata store; requires --metadata-key and
+    /// --metadata-ca
     #[arg(long, value_name = "FILE")]
     metadata_cert: Option<PathBuf>,
-    /// PEM file of that certificate's key
+    /// PEM file with the private key of --metadata-cert
     #[arg(long, value_name = "FILE")]
     metadata_key: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `magnetar perf`: the flags of the load generator.
+//! Declares the flags of `magnetar perf`, the load generator.
 
 use magnetar_common::Environment;
 
@@ -14,7 +14,7 @@ use crate::perf::{self, ConsumeConfig, Limits, ProduceConfig, Target};
 pub(crate) struct Args {
     #[command(subcommand)]
     verb: Verb,
-    /// Where the cluster is: pulsar://, pulsar+ssl:// or pulsar+quic://
+    /// Service URL of the cluster: pulsar://, pulsar+ssl:// or pulsar+quic://
     #[arg(
         long,
         global = true,
@@ -28,26 +28,26 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Publish and measure throughput and publish latency
+    /// Publish messages, and measure throughput and publish latency
     Produce(ProduceArgs),
-    /// Receive what `perf produce` publishes and measure throughput and end-to-end latency
+    /// Consume the messages of `perf produce`, and measure throughput and end-to-end latency
     Consume(ConsumeArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// Topic; with --topics above 1 a prefix, to which -0, -1, ... are added
+    /// Topic name; if --topics is above 1, a prefix to which -0, -1, ... are appended
     topic: String,
     /// Number of topics
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     topics: u32,
-    /// End after this many messages over all topics; 0 is no limit
+    /// Stop after this many messages in total over all topics; 0 means no limit
     #[arg(long, default_value_t = 0)]
     messages: u64,
-    /// End after this many seconds (without the warm-up); 0 is no limit
+    /// Stop after this many seconds, not counting the warm-up; 0 means no limit
     #[arg(long, default_value_t = 0.0, value_name = "SECONDS", value_parser = seconds)]
     duration: f64,
-    /// Leave the first seconds out of the figures
+    /// Warm-up time in seconds, which is excluded from the results
     #[arg(long, default_value_t = 0.0, value_name = "SECONDS", value_parser = seconds)]
     warmup: f64,
     /// Print the summary as one JSON object on standard output; the periodic lines go to standard error
@@ -59,27 +59,30 @@ struct Common {
 struct ProduceArgs {
     #[command(flatten)]
     common: Common,
-    /// Messages a second over all producers; 0 is flat-out. At a fixed rate latency counts from the time a message was
-    /// due, so that a stall is charged to every message it delayed
+    /// Total rate of all producers in messages per second; 0 publishes as fast as possible. At a fixed rate,
+    /// latency is measured from each message's scheduled send time, so a stall counts against every message
+    /// that it delays
     #[arg(long, default_value_t = 0.0, value_parser = seconds)]
     rate: f64,
-    /// Payload bytes of a message, at least 8
+    /// Payload size of each message in bytes, at least 8
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(8..))]
     size: u32,
-    /// Producers of each topic
+    /// Number of producers per topic or partition
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     producers: u32,
-    /// Give messages so many different keys, in turn; for key_shared use --no-batching too
+    /// Number of distinct message keys, used round-robin; 0 sets no key. For key_shared subscriptions, also
+    /// pass --no-batching
     #[arg(long, default_value_t = 0)]
     keys: u64,
-    /// A batch is sent at so many messages, at so many bytes, or so many milliseconds after its first message
+    /// Batch limits: a batch is sent when it reaches this many messages or bytes, or this many milliseconds
+    /// after its first message
     #[arg(long, value_name = "MESSAGES,BYTES,MS", default_value = "1000,131072,1", value_parser = batch_limits,
           conflicts_with = "no_batching")]
     batching: BatchLimits,
-    /// Send every message on its own
+    /// Disable batching and send each message as its own entry
     #[arg(long)]
     no_batching: bool,
-    /// Messages of a producer that may wait for their receipt
+    /// Maximum number of messages per producer that are waiting for a receipt
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     max_outstanding: u32,
 }
@@ -91,21 +94,21 @@ struct ConsumeArgs {
     /// Name of the subscription
     #[arg(short, long, default_value = "perf")]
     subscription: String,
-    /// How the subscription shares messages among its consumers
+    /// Subscription type
     #[arg(short = 't', long = "type", default_value = "exclusive")]
     kind: Kind,
-    /// Where a new subscription begins
+    /// Initial position, if the subscription is new
     #[arg(short, long, default_value = "latest")]
     position: Position,
-    /// Consumers of each topic; more than one needs another type than exclusive
+    /// Number of consumers per topic or partition; more than one requires a --type other than exclusive
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     consumers: u32,
-    /// Messages that may be on their way to each consumer
+    /// Receiver queue size: the maximum number of messages that each consumer prefetches
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     receiver_queue: u32,
 }
 
-/// When a batch is sent.
+/// The message count, size and delay at which a batch is sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct BatchLimits {
     messages: usize,
@@ -114,9 +117,10 @@ struct BatchLimits {
 }
 
 fn batch_limits(text: &str) -> Result<BatchLimits, String> {
-    /// The broker's frame limit and the official clients' habits end far below.
-    const MOST: usize = 1 << 24;
-    let whole = |text: &str| text.parse::<usize>().ok().filter(|number| (1..=MOST).contains(number));
+    /// Upper bound for the message and byte limits. The broker's frame limit and the official clients'
+    /// defaults are far lower.
+    const LIMIT_MAX: usize = 1 << 24;
+    let whole = |text: &str| text.parse::<usize>().ok().filter(|number| (1..=LIMIT_MAX).contains(number));
     let parts = text.split(',').map(str::trim).collect::<Vec<_>>();
     let limits = match parts[..] {
         [messages, bytes, delay_ms] => whole(messages).zip(whole(bytes)).zip(seconds(delay_ms).ok()),
@@ -126,14 +130,14 @@ fn batch_limits(text: &str) -> Result<BatchLimits, String> {
         Some(((messages, bytes), delay_ms)) if delay_ms <= 60_000.0 => {
             Ok(BatchLimits { messages, bytes, delay: Duration::from_secs_f64(delay_ms / 1e3) })
         }
-        _ => Err("it must be MESSAGES,BYTES,MILLISECONDS, e.g. 1000,131072,1".into()),
+        _ => Err("expected MESSAGES,BYTES,MILLISECONDS, e.g. 1000,131072,1".into()),
     }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() && (0.0..=1e9).contains(&number) => Ok(number),
-        _ => Err("it must be a number from 0 to 1000000000".into()),
+        _ => Err("must be a number from 0 to 1000000000".into()),
     }
 }
 

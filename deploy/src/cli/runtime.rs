@@ -1,22 +1,22 @@
-//! The flags of a role's threads.
+//! Declares the flags that configure a server's async runtime.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use magnetar_common::runtime::Settings;
 
-/// Longer pauses would save no more.
+/// Maximum value of `--coalescing`. A longer delay would save no further CPU time.
 const COALESCING_MAX: Duration = Duration::from_millis(5);
 
-/// See the module.
+/// The `--threads` and `--coalescing` flags.
 #[derive(Debug, clap::Args)]
 #[group(id = "runtime-threads")]
 pub(super) struct Args {
-    /// Threads that serve connections [default: one for each core]
+    /// Number of worker threads that serve connections, 1 to 1024 [default: one per CPU core]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024), value_name = "NUMBER")]
     threads: Option<u16>,
-    /// When thousands of small requests come each second, they gather for so long and are served together, which saves CPU
-    /// and syncs; 0us serves each at once (us, ms)
+    /// Time for which small requests are collected and then served together when thousands arrive per second,
+    /// which saves CPU time and disk syncs; 0us disables coalescing (us, ms; at most 5ms)
     #[arg(long, default_value = "500us", value_parser = pause, value_name = "TIME")]
     coalescing: Duration,
 }
@@ -24,7 +24,7 @@ pub(super) struct Args {
 fn pause(text: &str) -> Result<Duration, String> {
     super::units::any_duration(text.strip_prefix('+').unwrap_or(text))
         .filter(|time| *time <= COALESCING_MAX)
-        .ok_or_else(|| "use a time from 0us to 5ms, as in 500us".into())
+        .ok_or_else(|| "must be a duration from 0us to 5ms, e.g. 500us".into())
 }
 
 impl Args {

@@ -1,4 +1,4 @@
-//! The flags of TLS and authentication: one set for every role.
+//! Declares the TLS and authentication flags that broker, bookie and standalone share.
 
 use std::path::PathBuf;
 
@@ -10,88 +10,99 @@ use magnetar_common::net::tls::{TlsClientConfig, TlsConfig, TlsIdentity};
 
 use crate::security::Security;
 
-/// See the module.
+/// The TLS and authentication flags of a server.
 #[derive(Debug, clap::Args)]
 #[group(id = "security")]
 #[command(next_help_heading = "TLS and authentication")]
 pub(super) struct Args {
-    /// PEM file of this process's certificate: turns TLS on. All files here are read again when they change
+    /// PEM file with this server's certificate; enables TLS. All certificate, key and password files in this
+    /// section are reloaded when they change [default: TLS is off]
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
-    /// PEM file of that certificate's key
+    /// PEM file with the private key of --tls-cert
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
-    /// PEM file of the authorities of clients' certificates; without --auth-tls every client of TLS must have one
+    /// PEM file with the CA certificates that client certificates are verified against; without --auth-tls,
+    /// every TLS client must present a certificate
     #[arg(long, value_name = "FILE")]
     tls_client_ca: Option<PathBuf>,
-    /// PEM file of the authorities of other brokers and bookies: they are then dialled with TLS, and shown --tls-cert
+    /// PEM file with the CA certificates of other brokers and bookies; this process then connects to them
+    /// over TLS and presents --tls-cert [default: connect without TLS]
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// Take requests over TLS only, but for probes
+    /// Reject requests that do not use TLS, except health probes
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     tls_required: bool,
-    /// Take the common name of a client's certificate for its role
+    /// Authenticate clients by certificate, using its common name (CN) as the role; requires --tls-client-ca
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     auth_tls: bool,
-    /// Take the users of this file of htpasswd (bcrypt or MD5)
+    /// Authenticate clients by user name and password from this htpasswd file (bcrypt or MD5)
     #[arg(long, value_name = "FILE")]
     auth_passwords: Option<PathBuf>,
-    /// Take tokens that are signed with the secret in one of these files
+    /// Accept tokens that are signed with the secret in one of these files, comma-separated
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     auth_token_secret: Vec<PathBuf>,
-    /// Take tokens that one of these public keys verifies (RSA or EC; PEM or DER)
+    /// Accept tokens that one of these public keys verifies, comma-separated (RSA or EC; PEM or DER)
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     auth_token_public_key: Vec<PathBuf>,
-    /// Take tokens that a key of this JSON Web Key Set verifies; the URL of an OpenID Connect issuer works too
+    /// Accept tokens that a key in this JSON Web Key Set verifies; the value may also be the URL of an OpenID
+    /// Connect issuer
     #[arg(long, value_name = "FILE|URL")]
     auth_token_jwks: Option<String>,
-    /// The only algorithms that tokens may have; a key verifies those of its own kind [default: HS256,RS256,ES256]
+    /// Allowed token signature algorithms, comma-separated; each key verifies only algorithms of its own type
+    /// [default: HS256,RS256,ES256]
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = keys::algorithm)]
     auth_token_algorithms: Vec<Algorithm>,
-    /// The audience that tokens must name
+    /// Audience (aud claim) that tokens must have; required if keys are fetched from a URL [default: not
+    /// checked]
     #[arg(long, value_name = "NAME")]
     auth_token_audience: Option<String>,
-    /// The issuer that tokens must name; if it is a URL and no key is given, its keys are discovered
+    /// Issuer (iss claim) that tokens must have; if it is a URL and no key is configured, the keys are
+    /// fetched by OpenID Connect discovery [default: not checked]
     #[arg(long, value_name = "NAME")]
     auth_token_issuer: Option<String>,
-    /// The claim of a token that names its role
+    /// Token claim that contains the client's role
     #[arg(long, value_name = "NAME", default_value_t = TokenConfig::default().role_claim)]
     auth_token_claim: String,
-    /// Roles that may do everything: operators, brokers and bookies
+    /// Roles with all permissions, comma-separated: operators, brokers and bookies; required if
+    /// authentication is on
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     superusers: Vec<String>,
-    /// Roles of proxies, which act for the clients that they name
+    /// Roles of trusted proxies, comma-separated; a proxy may act on behalf of the client that it names
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     proxy_roles: Vec<String>,
-    /// Roles that may read metrics and health
+    /// Roles that may read metrics and health status, comma-separated
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     metrics_roles: Vec<String>,
-    /// Role of clients without credentials [default: they are refused]
+    /// Role assigned to clients without credentials [default: such clients are rejected]
     #[arg(long, value_name = "ROLE")]
     anonymous_role: Option<String>,
 }
 
-/// The further ports of a broker that has a certificate.
+/// The additional ports that a broker opens when TLS is enabled.
 #[derive(Debug, clap::Args)]
 #[group(id = "tls-ports")]
 pub(super) struct Ports {
-    /// Port of the Pulsar protocol with TLS, served with --tls-cert; 0 takes any free one
+    /// Port for the Pulsar protocol over TLS, opened only with --tls-cert; 0 picks a free port
     #[arg(long, default_value_t = 6651)]
     broker_tls_port: u16,
-    /// Port of the REST API with TLS, served with --tls-cert; 0 takes any free one
+    /// Port for the REST API over TLS, opened only with --tls-cert; 0 picks a free port
     #[arg(long, default_value_t = 8443)]
     https_port: u16,
-    /// Serve the Pulsar protocol over QUIC too, on the UDP port with the number of --broker-tls-port
+    /// Also serve the Pulsar protocol over QUIC, on the UDP port with the same number as --broker-tls-port;
+    /// requires --tls-cert
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     quic: bool,
 }
 
 impl Args {
-    /// Refuses half a configuration, which would serve everyone. Clap's own rules do not see environment and file.
+    /// Validates the flags and returns the security config. Rejects an incomplete configuration, which would
+    /// leave the server open to everyone. Clap's `requires` rules cannot do this, because they ignore values
+    /// from the environment and the config file.
     pub(super) fn checked(self) -> Result<Security> {
         ensure!(
             self.tls_cert.is_some() == self.tls_key.is_some(),
-            "--tls-cert and --tls-key go together: give both"
+            "--tls-cert and --tls-key must be given together"
         );
         ensure!(
             self.tls_cert.is_some() || !(self.tls_required || self.tls_client_ca.is_some()),
@@ -120,11 +131,12 @@ impl Args {
                 .any(|roles| !roles.is_empty());
         ensure!(
             is_on || !names_roles,
-            "roles mean nothing without authentication: give a key of tokens, --auth-passwords or --auth-tls"
+            "--superusers, --proxy-roles, --metrics-roles and --anonymous-role have no effect without \
+             authentication; configure a token key, --auth-passwords or --auth-tls"
         );
         ensure!(
             !is_on || !self.superusers.is_empty(),
-            "authentication needs --superusers: they make the tenants"
+            "authentication needs --superusers, because only superusers can create tenants"
         );
         let trimmed = |roles: &[String]| roles.iter().map(|role| role.trim().to_owned()).collect();
         let roles = Roles {
@@ -151,13 +163,15 @@ impl Args {
                 self.auth_token_audience.is_none()
                     && self.auth_token_issuer.is_none()
                     && self.auth_token_algorithms.is_empty(),
-                "tokens need a key: give --auth-token-secret, --auth-token-public-key or --auth-token-jwks"
+                "token authentication needs a key; set --auth-token-secret, --auth-token-public-key or \
+                 --auth-token-jwks"
             );
             return Ok(None);
         }
         ensure!(
             self.auth_token_audience.is_some() || !key_set.as_ref().is_some_and(|set| set.contains("://")),
-            "a provider signs tokens for other services too: name this one's in --auth-token-audience"
+            "--auth-token-audience is required when token keys are fetched from a URL, because an identity \
+             provider also signs tokens for other services"
         );
         Ok(Some(TokenConfig {
             secrets: self.auth_token_secret.clone(),

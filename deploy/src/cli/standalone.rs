@@ -1,4 +1,4 @@
-//! `magnetar standalone`: the flags of the whole system in one process.
+//! Declares the flags of `magnetar standalone`, which runs the whole system in one process.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -10,33 +10,34 @@ use crate::standalone::{Config, Standalone, StopSignals};
 /// Flags of `magnetar standalone`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// TOML file with a table [standalone]; flags and environment win over it
+    /// TOML config file with a [standalone] table; flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// Directory for metadata, journals and ledgers; made when missing
+    /// Directory for metadata, journals and ledgers; created if it does not exist
     #[arg(long, default_value = "./data", value_name = "DIR")]
     pub(super) data_dir: PathBuf,
-    /// Address to listen on
+    /// IP address to listen on
     #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
     pub(super) bind: IpAddr,
-    /// Port of the Pulsar protocol; 0 takes any free one
+    /// Port for the Pulsar protocol; 0 picks a free port
     #[arg(long, default_value_t = 6650)]
     pub(super) broker_port: u16,
-    /// Port of the REST API and metrics; 0 takes any free one
+    /// Port for the REST API, the web console and metrics; 0 picks a free port
     #[arg(long, default_value_t = 8080)]
     pub(super) http_port: u16,
-    /// Number of bookies. 1 keeps one copy of a message, synced before its receipt. 3 keep three of each new one, at three times
-    /// the writes: they survive a damaged file, and a lost disk if each folder bookie-N has its own [default: 1 for a new
-    /// data directory, else as many as it has]
+    /// Number of bookies, 1 to 64. With 1, each message is stored once and synced to disk before it is
+    /// acknowledged. With 3, each new message has three replicas, which triples the writes but survives a
+    /// damaged file, and a lost disk if each bookie-N directory is on its own disk [default: 1 for a new data
+    /// directory, otherwise the number that it already has]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) bookies: Option<u32>,
-    /// Metadata store: embedded
+    /// Metadata store; standalone supports only "embedded"
     #[arg(long, default_value = "embedded", value_name = "STORE")]
     pub(super) metadata: String,
-    /// Host that clients dial, where it differs from the address listened on
+    /// Host name or IP address that clients connect to, if it differs from the --bind address
     #[arg(long, value_name = "HOST")]
     pub(super) advertise: Option<Host>,
-    /// Name of the cluster that the first start creates
+    /// Name of the cluster; used only at the first start, which creates the cluster
     #[arg(long, default_value = "standalone", value_name = "NAME")]
     pub(super) cluster: String,
     #[command(flatten)]
@@ -51,12 +52,13 @@ pub(crate) struct Args {
     kafka: super::kafka::Args,
 }
 
-/// Starts everything, prints the ready line, and serves until a signal or a failure.
+/// Starts the standalone, prints the ready line, and serves until a stop signal or a fatal error.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     if args.metadata != "embedded" {
         anyhow::bail!(
-            "metadata {}: standalone keeps its metadata in its data directory and shares it with nobody: use \
-             --metadata embedded, or run `magnetar bookie` and `magnetar broker` over etcd",
+            "--metadata {} is not supported: standalone keeps its metadata in its data directory and \
+             cannot share it; use --metadata embedded, or run `magnetar bookie` and `magnetar broker` with \
+             etcd",
             args.metadata
         );
     }
@@ -80,7 +82,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let standalone = tokio::select! {
         started = Standalone::start(config) => started?,
-        // Nothing was promised to anybody yet, so there is nothing to drain.
+        // The process has not reported that it is ready, so there are no requests to drain.
         () = signals.received() => return Ok(()),
     };
     crate::output::ready(standalone.ready_line());

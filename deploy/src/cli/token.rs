@@ -1,4 +1,5 @@
-//! `magnetar token`: keys and tokens, for clusters without an identity provider.
+//! Implements `magnetar token`, which creates signing keys and tokens for clusters without an identity
+//! provider.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
@@ -17,17 +18,17 @@ use crate::output;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
-    /// Make a secret (secret.key), or a pair of keys (private.key, public.key)
+    /// Generate a secret (secret.key) or a key pair (private.key, public.key)
     Keys {
-        /// Where the files go; made when missing. No key is overwritten
+        /// Directory for the key files; created if it does not exist. Existing keys are never overwritten
         dir: PathBuf,
-        /// ES256 and ES384 make a pair; HS256, HS384 and HS512 a secret
+        /// Signature algorithm: ES256 and ES384 generate a key pair; HS256, HS384 and HS512 generate a secret
         #[arg(long, default_value = "ES256", value_parser = keys::algorithm)]
         algorithm: Algorithm,
     },
-    /// Print a new token
+    /// Create a token and print it
     Create(Create),
-    /// Print what a token says, without verifying it
+    /// Print the contents of a token without verifying its signature
     Inspect {
         /// File with the token [default: standard input]
         file: Option<PathBuf>,
@@ -36,21 +37,21 @@ pub(crate) enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Create {
-    /// Whose it is
+    /// Role that the token authenticates (sub claim)
     role: String,
-    /// File with the private key, or with the secret
+    /// File with the private key or secret that signs the token
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// That of the key
+    /// Signature algorithm; it must match the key
     #[arg(long, default_value = "ES256", value_parser = keys::algorithm)]
     algorithm: Algorithm,
-    /// How long it is valid (s, m, h, d) [default: for ever]
-    #[arg(long, value_name = "TIME", value_parser = super::units::some_time)]
+    /// Lifetime of the token (s, m, h, d) [default: never expires]
+    #[arg(long, value_name = "TIME", value_parser = super::units::positive_duration)]
     expires_in: Option<Duration>,
-    /// Whom it is for
+    /// Audience of the token (aud claim) [default: none]
     #[arg(long, value_name = "NAME")]
     audience: Option<String>,
-    /// Who made it
+    /// Issuer of the token (iss claim) [default: none]
     #[arg(long, value_name = "NAME")]
     issuer: Option<String>,
 }
@@ -77,14 +78,14 @@ fn write_key(dir: &Path, name: &str, key: &[u8], mode: u32) -> Result<()> {
         file.write_all(key)?;
         file.sync_all()
     };
-    write().with_context(|| format!("write the new key {}", path.display()))?;
+    write().with_context(|| format!("cannot write the new key {}", path.display()))?;
     output::print(&path.display().to_string())
 }
 
 fn create(args: Create) -> Result<()> {
     check_role(&args.role)
         .ok()
-        .context("a role has 1 to 1024 printable characters, and no space around them")?;
+        .context("a role must have 1 to 1024 printable characters and no leading or trailing whitespace")?;
     let now = SystemClock::default().unix_ms() / 1000;
     let mut claims = json!({ "sub": args.role, "iat": now });
     let end = args.expires_in.map(|time| now + time.as_secs());
@@ -98,15 +99,15 @@ fn create(args: Create) -> Result<()> {
 
 fn inspect(file: &Path) -> Result<()> {
     let mut bytes = Vec::new();
-    // The name is not repeated: it may be the token itself.
+    // The error omits the file name, because the user may have passed the token itself as the name.
     let read = fs::File::open(file).and_then(|file| file.take(1 << 20).read_to_end(&mut bytes));
-    read.context("read the file with the token")?;
-    let mut said = text::decode(&bytes)
+    read.context("cannot read the token file")?;
+    let mut contents = text::decode(&bytes)
         .and_then(|token| tokens::inspect(&token))
-        .context("this is no signed JSON Web Token; `magnetar token create` makes one")?;
-    if let Some(end) = said["claims"]["exp"].as_i64() {
-        said["expiresInSeconds"] =
+        .context("the input is not a signed JSON Web Token; `magnetar token create` creates one")?;
+    if let Some(end) = contents["claims"]["exp"].as_i64() {
+        contents["expiresInSeconds"] =
             end.saturating_sub_unsigned(SystemClock::default().unix_ms() / 1000).into();
     }
-    output::print(&format!("{said:#}"))
+    output::print(&format!("{contents:#}"))
 }

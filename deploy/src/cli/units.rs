@@ -1,10 +1,9 @@
-//! Sizes and times as users write them: a number and a unit.
-//!
-//! Called by: flags, as their value parsers. Must never know: which flag.
+//! Parses sizes and durations that consist of a number and a unit. Flags use these functions as value
+//! parsers.
 
 use std::time::Duration;
 
-/// A number of bytes: `4096`, `512KiB`, `64MiB`, `2GiB`, `1TiB`. Units are powers of 1024.
+/// Parses a size in bytes: `4096`, `512KiB`, `64MiB`, `2GiB`, `1TiB`. Units are powers of 1024.
 pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let units = [("", 0), ("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
     let shift = |unit: &str| units.iter().find(|(name, _)| *name == unit).map(|(_, shift)| *shift);
@@ -12,9 +11,9 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     parsed.ok_or_else(|| "use a whole number with B, KiB, MiB, GiB or TiB, as in 64MiB".to_owned())
 }
 
-/// Parses a time in any notation of `humantime`: `500us`, `90s`, `1h30m`, `1.5h`, `2 weeks`.
+/// Parses a duration in any notation of `humantime`: `500us`, `90s`, `1h30m`, `1.5h`, `2 weeks`.
 ///
-/// Months and years are refused: they have no fixed length, and `5M` is more likely a typo for five minutes.
+/// Months and years are rejected: they have no fixed length, and `5M` is more likely a typo for five minutes.
 pub(crate) fn any_duration(text: &str) -> Option<Duration> {
     let mut units = text.split(|letter: char| !letter.is_alphabetic());
     if units.any(|unit| unit.starts_with(['M', 'y']) || unit.starts_with("mo")) {
@@ -23,15 +22,15 @@ pub(crate) fn any_duration(text: &str) -> Option<Duration> {
     humantime::parse_duration(text).ok()
 }
 
-/// Parses a time of whole milliseconds, which fit into 64 bits.
+/// Parses a duration that is a whole number of milliseconds and fits into 64 bits.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     any_duration(text)
         .filter(|time| time.subsec_nanos() % 1_000_000 == 0 && u64::try_from(time.as_millis()).is_ok())
         .ok_or_else(|| "use a number with ms, s, m, h, d or w, as in 30s or 1h30m".to_owned())
 }
 
-/// Parses a time like [`duration`], and refuses zero.
-pub(super) fn some_time(text: &str) -> Result<Duration, String> {
+/// Parses a duration like [`duration`], but rejects zero.
+pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
     duration(text).and_then(|time| match time {
         Duration::ZERO => Err("must be greater than zero".to_owned()),
         time => Ok(time),
@@ -55,7 +54,7 @@ mod tests {
         for text in ["", "MiB", "-1", "1.5GiB", "64MB", "64 MiB", "99999999999TiB", "1mib"] {
             assert!(bytes(text).is_err(), "{text}");
         }
-        assert!(some_time("0s").is_err() && some_time("1ms").is_ok());
+        assert!(positive_duration("0s").is_err() && positive_duration("1ms").is_ok());
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("15m"), Ok(Duration::from_secs(900)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));

@@ -1,4 +1,5 @@
-//! A mistake on the command line as one line: the word, what is wrong with it, and what was probably meant.
+//! Formats a command-line error as one line that names the argument, the problem and the likely intended
+//! spelling.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -9,7 +10,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, Command};
 use magnetar_common::text::{did_you_mean, similar};
 
-/// Our word for those of other programs.
+/// Magnetar's commands and flags, each with the names that other programs use for the same thing.
 const SYNONYMS: [(&str, &[&str]); 16] = [
     ("standalone", &["start", "run", "serve", "server", "up", "dev"]),
     ("produce", &["publish", "pub"]),
@@ -36,13 +37,13 @@ pub(super) fn explain(error: &clap::Error, mut root: Command, arguments: &[OsStr
     let typed = arguments.iter().skip(1).take_while(|typed| **typed != *word && **typed != *flag);
     let command = typed.fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
     let arg = command.get_arguments().find(|arg| arg.to_string() == flag);
-    let mut said = first_paragraph(&error.to_string());
+    let mut message = first_paragraph(&error.to_string());
     let hint = match error.kind() {
         ErrorKind::InvalidSubcommand => subcommand(&word, command, &root),
         ErrorKind::UnknownArgument => argument(&flag, command),
         ErrorKind::ValueValidation => {
             if let Some(expected) = expected(error) {
-                said = format!(
+                message = format!(
                     "invalid value '{}' for '{flag}': {expected} is expected",
                     context(ContextKind::InvalidValue)
                 );
@@ -54,18 +55,19 @@ pub(super) fn explain(error: &clap::Error, mut root: Command, arguments: &[OsStr
         _ => None,
     };
     match hint {
-        Some(hint) => format!("{said}; {hint} (see `{} --help`)", name(command)),
-        None => format!("{said}: see `{} --help`", name(command)),
+        Some(hint) => format!("{message}; {hint} (see `{} --help`)", name(command)),
+        None => format!("{message}: see `{} --help`", name(command)),
     }
 }
 
-/// The rest of clap's message repeats the usage.
+/// Returns the first paragraph of a clap error as one line. The remaining paragraphs only repeat the usage.
 fn first_paragraph(message: &str) -> String {
     let block = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
     block.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// For the parsers of the standard library, which only say that they failed.
+/// Describes the expected value if a standard library parser failed, because those parsers' own errors do
+/// not.
 fn expected(error: &clap::Error) -> Option<&'static str> {
     match error.source()? {
         cause if cause.is::<ParseIntError>() => Some("a whole number without a unit"),
@@ -75,7 +77,7 @@ fn expected(error: &clap::Error) -> Option<&'static str> {
     }
 }
 
-fn ours(typed: &str) -> &str {
+fn canonical_name(typed: &str) -> &str {
     SYNONYMS.iter().find(|(_, others)| others.contains(&typed)).map_or(typed, |(word, _)| word)
 }
 
@@ -84,17 +86,20 @@ fn name(command: &Command) -> &str {
 }
 
 fn subcommand(typed: &str, command: &Command, root: &Command) -> Option<String> {
-    if ours(typed) == "--version" {
+    if canonical_name(typed) == "--version" {
         return Some("try `magnetar --version`".into());
     }
     let near = similar(typed, command.get_subcommands().map(Command::get_name));
     let near = || near.first().and_then(|word| command.find_subcommand(word));
-    let found = below(command, ours(typed)).or_else(near).or_else(|| below(root, ours(typed)))?;
+    let found = find_nested(command, canonical_name(typed))
+        .or_else(near)
+        .or_else(|| find_nested(root, canonical_name(typed)))?;
     Some(format!("try `{}`", name(found)))
 }
 
-/// The command of this name, if one is nearer than all others or first among two.
-fn below<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
+/// Searches the subcommands of `command` breadth-first for one named `word`. Returns the first match of the
+/// shallowest level, or `None` if that level has more than two matches.
+fn find_nested<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
     let mut level = vec![command];
     while !level.is_empty() {
         level = level
@@ -113,7 +118,7 @@ fn below<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
 
 fn argument(typed: &str, command: &Command) -> Option<String> {
     let flags: Vec<_> = command.get_arguments().filter_map(Arg::get_long).collect();
-    let bare = ours(typed).trim_start_matches('-');
+    let bare = canonical_name(typed).trim_start_matches('-');
     let is_meant =
         |arg: &&Arg| arg.get_id() == bare || (bare.len() == 1 && arg.get_id().as_str().starts_with(bare));
     if !typed.starts_with('-') || command.get_positionals().any(|arg| is_meant(&arg)) {

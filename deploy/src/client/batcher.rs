@@ -1,7 +1,6 @@
-//! Turns messages into what one SEND carries: a single message or a batch of them.
+//! Packs messages into the entry of a SEND command, either singly or as a batch.
 //!
-//! Called by: the producer.
-//! Must never know: the connection or the time; when to close a batch early is its caller's decision.
+//! The batcher uses no connection or clock; the producer decides when to close a batch early.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::pulsar::api::{MessageMetadata, SingleMessageMetadata};
@@ -14,27 +13,27 @@ pub(crate) struct Message {
     pub(crate) key: Option<String>,
 }
 
-/// When a batch is full.
+/// The batching mode of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Batching {
-    /// Every message is an entry of its own.
+    /// Each message is sent as its own entry.
     Off,
-    /// A batch closes at so many messages or payload bytes.
+    /// A batch is closed when it reaches this many messages or payload bytes.
     UpTo { messages: usize, bytes: usize },
 }
 
-/// One SEND.
+/// The contents of one SEND command.
 #[derive(Debug)]
 pub(super) struct Outgoing<T> {
     pub(super) first_sequence_id: u64,
     pub(super) last_sequence_id: u64,
     /// Checksum, metadata and payload, as they will be stored.
     pub(super) entry: Bytes,
-    /// One a message, in order.
+    /// The caller's token for each message, in order.
     pub(super) tokens: Vec<T>,
 }
 
-/// Collects messages of one producer; `T` is what the user wants back with a message's receipt.
+/// The batch builder of one producer. `T` is a token that the caller gets back with each message's receipt.
 #[derive(Debug)]
 pub(super) struct Batcher<T> {
     producer_name: String,
@@ -49,12 +48,13 @@ impl<T> Batcher<T> {
         Self { producer_name, batching, next_sequence_id, body: BytesMut::new(), tokens: Vec::new() }
     }
 
-    /// Messages in the open batch.
+    /// Returns the number of messages in the open batch.
     pub(super) fn waiting(&self) -> usize {
         self.tokens.len()
     }
 
-    /// True if `message` would push the open batch over its size: [`Batcher::close`] first.
+    /// Returns whether `message` would push the open batch over its size limit. If so, call
+    /// [`Batcher::close`] first.
     pub(super) fn overflows(&self, message: &Message) -> bool {
         match self.batching {
             Batching::Off => false,
@@ -97,19 +97,19 @@ impl<T> Batcher<T> {
         }
     }
 
-    /// Ends the open batch; None if it is empty.
+    /// Closes the open batch and returns it, or `None` if it is empty.
     pub(super) fn close(&mut self, publish_time_ms: u64) -> Option<Outgoing<T>> {
         if self.tokens.is_empty() {
             return None;
         }
-        // The next batch will probably be as long.
+        // The next batch will probably have as many messages as this one.
         let next = Vec::with_capacity(self.tokens.len());
         let tokens = std::mem::replace(&mut self.tokens, next);
         let last_sequence_id = self.next_sequence_id - 1;
         let first_sequence_id = self.next_sequence_id - tokens.len() as u64;
         let metadata = MessageMetadata {
             num_messages_in_batch: Some(
-                i32::try_from(tokens.len()).expect("batches are bounded far below 2^31"),
+                i32::try_from(tokens.len()).expect("a batch has far fewer than 2^31 messages"),
             ),
             highest_sequence_id: Some(last_sequence_id),
             ..self.metadata(first_sequence_id, publish_time_ms)

@@ -1,7 +1,7 @@
-//! One connection: handshake, a reading task that routes frames, a writing task that sends whatever has queued.
+//! Manages one connection to a broker: the handshake, a reader task that routes incoming frames, and a writer
+//! task that sends queued frames.
 //!
-//! Called by: lookups, producers and consumers, which share connections.
-//! Must never know: what a message contains.
+//! Lookups, producers and consumers share connections. This module does not parse message contents.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,21 +24,21 @@ use tokio::task::AbortHandle;
 use super::ClientError;
 use super::transport::Transport;
 
-/// The newest protocol version there is; the broker answers with the lower of both.
+/// The newest Pulsar protocol version. The broker replies with the lower of this and its own version.
 const PROTOCOL_VERSION: i32 = 21;
-/// How long to wait for any answer; the official clients' default.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// What one read from the socket may bring.
+/// Timeout for connecting and for each request, equal to the default of the official clients.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Buffer space reserved for each socket read, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A frame for a producer.
+/// A receipt or send error that the broker sent to a producer.
 #[derive(Debug)]
 pub(super) enum ProducerEvent {
     Stored { sequence_id: u64 },
     Failed(ClientError),
 }
 
-/// A frame for a consumer.
+/// A MESSAGE frame that the broker sent to a consumer.
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub(super) command: CommandMessage,
@@ -63,8 +63,8 @@ impl Drop for Guard {
 }
 
 struct Shared {
-    /// Encoded frames that the writing task has not taken yet. Bounded by its users: producers limit the messages
-    /// they have in flight, all else is small and answered.
+    /// Encoded frames waiting for the writer task. The size is bounded because producers limit their
+    /// in-flight messages, and all other frames are small requests or replies.
     outbox: Mutex<BytesMut>,
     wake_writer: Notify,
     routes: Mutex<Routes>,
@@ -73,19 +73,19 @@ struct Shared {
     credentials: CredentialsFrom,
 }
 
-/// Who waits for which frame. The channels hold at most what the broker may send: a receipt a message in flight, a
-/// message a permit.
+/// The receivers of incoming frames, by request, producer and consumer id. The channels are bounded by the
+/// protocol: the broker sends one receipt per in-flight message and one message per permit.
 #[derive(Default)]
 struct Routes {
     requests: HashMap<u64, oneshot::Sender<Result<Command, ClientError>>>,
     producers: HashMap<u64, mpsc::UnboundedSender<ProducerEvent>>,
     consumers: HashMap<u64, mpsc::UnboundedSender<Delivery>>,
-    /// Set once, with the reason; nothing is added afterwards.
+    /// The reason why the connection closed. Set once; no request is registered afterwards.
     closed: Option<ClientError>,
 }
 
 impl Connection {
-    /// Dials `address` and completes the handshake.
+    /// Connects to `address` and completes the handshake.
     pub(super) async fn open(
         transport: &Transport,
         credentials: &CredentialsFrom,
@@ -106,9 +106,9 @@ impl Connection {
             let connected = handshake(&mut reader, &mut writer, &mut buffer, auth, proxied_broker).await?;
             Ok((reader, writer, buffer, connected))
         };
-        let (reader, writer, buffer, connected) = tokio::time::timeout(ANSWER_TIMEOUT, connect)
+        let (reader, writer, buffer, connected) = tokio::time::timeout(REQUEST_TIMEOUT, connect)
             .await
-            .unwrap_or_else(|_| Err(ClientError::Timeout(ANSWER_TIMEOUT.as_secs())))?;
+            .unwrap_or_else(|_| Err(ClientError::Timeout(REQUEST_TIMEOUT.as_secs())))?;
         let announced = connected.max_message_size.and_then(|size| usize::try_from(size).ok());
         let shared = Arc::new(Shared {
             credentials: credentials.clone(),
@@ -124,22 +124,22 @@ impl Connection {
         Ok(Self(Arc::new(guard)))
     }
 
-    /// False once the connection has ended.
+    /// Returns whether the connection is still open.
     pub(super) fn is_open(&self) -> bool {
         self.0.shared.routes().closed.is_none()
     }
 
-    /// Why the connection ended, if it has.
+    /// Returns the reason why the connection closed, or `None` if it is open.
     pub(super) fn closed(&self) -> Option<ClientError> {
         self.0.shared.routes().closed.clone()
     }
 
-    /// The broker's limit for metadata and payload of a message.
+    /// Returns the broker's size limit for a message's metadata and payload, in bytes.
     pub(super) fn max_message_bytes(&self) -> usize {
         self.0.shared.max_message_bytes
     }
 
-    /// A number unique on this connection, for requests, producers and consumers.
+    /// Returns a request, producer or consumer id that is unique on this connection.
     pub(super) fn next_id(&self) -> u64 {
         self.0.shared.next_id.fetch_add(1, Ordering::Relaxed)
     }
@@ -149,7 +149,7 @@ impl Connection {
         self.0.shared.queue(|out| frame::encode(command, out));
     }
 
-    /// Queues a command with a message behind it, without waiting.
+    /// Queues a command followed by a message payload, without waiting.
     pub(super) fn send_with_payload(&self, command: Command, payload: &[u8]) {
         self.0.shared.queue(|out| {
             frame::encode_with_payload(command, payload.len(), out);
@@ -157,7 +157,8 @@ impl Connection {
         });
     }
 
-    /// Sends what `build` makes of a request id, and waits for its answer. An ERROR becomes an error here.
+    /// Sends the command that `build` creates from a new request id, and waits for the response. An ERROR
+    /// response is returned as `Err`.
     pub(super) async fn request(&self, build: impl FnOnce(u64) -> Command) -> Result<Command, ClientError> {
         let request_id = self.next_id();
         let (answer, answered) = oneshot::channel();
@@ -169,24 +170,26 @@ impl Connection {
             routes.requests.insert(request_id, answer);
         }
         self.send(build(request_id));
-        match tokio::time::timeout(ANSWER_TIMEOUT, answered).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, answered).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_dropped)) => Err(ClientError::Lost("it was closed".into())),
+            Ok(Err(_dropped)) => Err(ClientError::Lost("the connection was closed".into())),
             Err(_elapsed) => {
                 self.0.shared.routes().requests.remove(&request_id);
-                Err(ClientError::Timeout(ANSWER_TIMEOUT.as_secs()))
+                Err(ClientError::Timeout(REQUEST_TIMEOUT.as_secs()))
             }
         }
     }
 
-    /// Receives receipts and errors of producer `id` from now on; the channel ends when the broker closes it.
+    /// Returns a channel for the receipts and errors of producer `id`. The channel closes when the broker
+    /// closes the producer.
     pub(super) fn register_producer(&self, id: u64) -> mpsc::UnboundedReceiver<ProducerEvent> {
         let (events, receiver) = mpsc::unbounded_channel();
         self.0.shared.routes().producers.insert(id, events);
         receiver
     }
 
-    /// Receives messages for consumer `id` from now on; the channel ends when the broker closes it.
+    /// Returns a channel for the messages of consumer `id`. The channel closes when the broker closes the
+    /// consumer.
     pub(super) fn register_consumer(&self, id: u64) -> mpsc::UnboundedReceiver<Delivery> {
         let (deliveries, receiver) = mpsc::unbounded_channel();
         self.0.shared.routes().consumers.insert(id, deliveries);
@@ -204,7 +207,8 @@ impl Shared {
         self.wake_writer.notify_one();
     }
 
-    /// Ends everything that waits on this connection.
+    /// Marks the connection as closed, fails all pending requests, and closes all producer and consumer
+    /// channels.
     fn close(&self, reason: ClientError) {
         let mut routes = self.routes();
         routes.closed.get_or_insert(reason.clone());
@@ -219,18 +223,18 @@ impl Shared {
         let mut routes = self.routes();
         match command {
             Command::SendReceipt(receipt) => {
-                routes.tell_producer(
+                routes.notify_producer(
                     receipt.producer_id,
                     ProducerEvent::Stored { sequence_id: receipt.sequence_id },
                 );
             }
             Command::SendError(refused) => {
                 let error = ClientError::refused(refused.error, refused.message);
-                routes.tell_producer(refused.producer_id, ProducerEvent::Failed(error));
+                routes.notify_producer(refused.producer_id, ProducerEvent::Failed(error));
             }
             Command::Message(message) => {
                 let entry =
-                    payload.ok_or_else(|| ClientError::Protocol("MESSAGE without a message".into()))?;
+                    payload.ok_or_else(|| ClientError::Protocol("a MESSAGE frame has no payload".into()))?;
                 if let Some(consumer) = routes.consumers.get(&message.consumer_id) {
                     let _ = consumer.send(Delivery { command: message, entry });
                 }
@@ -264,7 +268,7 @@ impl Shared {
 }
 
 impl Routes {
-    fn tell_producer(&self, id: u64, event: ProducerEvent) {
+    fn notify_producer(&self, id: u64, event: ProducerEvent) {
         if let Some(producer) = self.producers.get(&id) {
             let _ = producer.send(event);
         }
@@ -277,7 +281,7 @@ impl Routes {
     }
 }
 
-/// The request that a command answers, for those that this client asks.
+/// Returns the request id of a response, for the request types that this client sends.
 fn answered_request(command: &Command) -> Option<u64> {
     match command {
         Command::Success(answer) => Some(answer.request_id),
@@ -296,7 +300,7 @@ fn auth_data(credentials: &CredentialsFrom) -> Result<AuthData, ClientError> {
 
 async fn write(writer: &mut WriteHalf, bytes: &[u8]) -> std::io::Result<()> {
     writer.write_all(bytes).await?;
-    // TLS may hold a part back.
+    // The TLS layer may buffer part of the data until it is flushed.
     writer.flush().await
 }
 
@@ -326,7 +330,7 @@ async fn handshake(
             Some(Frame { command: Command::Error(refused), .. }) => {
                 return Err(ClientError::refused(refused.error, refused.message));
             }
-            Some(_) => return Err(ClientError::Protocol("CONNECT was not answered by CONNECTED".into())),
+            Some(_) => return Err(ClientError::Protocol("the response to CONNECT was not CONNECTED".into())),
             None if reader.read_buf(buffer).await.map_err(lost)? == 0 => {
                 return Err(ClientError::Lost("the broker closed it during the handshake".into()));
             }

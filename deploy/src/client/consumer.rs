@@ -1,7 +1,7 @@
-//! A consumer of one subscription of one topic: permits, entries, acknowledgements.
+//! Implements a consumer of one subscription: it grants permits, receives entries and sends acknowledgements.
 //!
-//! Called by: `client consume` and `perf consume`, each from one task that owns it.
-//! Must never know: what a payload means.
+//! `client consume` and `perf consume` each own their consumers from a single task. Payloads are not
+//! interpreted.
 
 use bytes::Bytes;
 use magnetar_proto::pulsar::Command;
@@ -18,27 +18,27 @@ use tokio::sync::mpsc;
 use super::ClientError;
 use super::connection::{Connection, Delivery};
 
-/// Acknowledgements sent in one command at most: keeps the command small beside its frame limit.
+/// Maximum number of acknowledgements in one ACK command. Keeps the command well below the frame size limit.
 const ACKS_MAX: usize = 1000;
 
-/// What to subscribe to.
+/// The parameters of a subscribe request.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscribe {
     pub(crate) topic: String,
     pub(crate) subscription: String,
     pub(crate) kind: SubType,
-    /// Where a subscription begins that does not exist yet: at the topic's first message, else behind its last.
+    /// Whether a new subscription starts at the topic's first message instead of after its last.
     pub(crate) from_earliest: bool,
-    /// Messages that may be on their way to us, above 0.
+    /// Receiver queue size: the maximum number of prefetched messages. Must be above 0.
     pub(crate) queue: u32,
 }
 
-/// A consumer.
+/// A consumer attached to one subscription of one topic or partition.
 pub(crate) struct Consumer {
     connection: Connection,
     id: u64,
     queue: u32,
-    /// Messages received since the last FLOW.
+    /// Number of messages received since the last FLOW command.
     used: u32,
     acks: Vec<MessageIdData>,
     deliveries: mpsc::UnboundedReceiver<Delivery>,
@@ -82,7 +82,8 @@ impl Consumer {
         Ok(consumer)
     }
 
-    /// The next entry, its checksum verified; permits are renewed on the way. Cancel-safe.
+    /// Returns the next entry after verifying its checksum, and grants new permits when half are used.
+    /// Cancel-safe.
     pub(crate) async fn receive(&mut self) -> Result<Entry, ClientError> {
         let Some(delivery) = self.deliveries.recv().await else {
             return Err(self.connection.closed().unwrap_or_else(|| ClientError::Closed("consumer".into())));
@@ -96,7 +97,8 @@ impl Consumer {
         Ok(entry)
     }
 
-    /// Acknowledges a whole entry, at the latest with the next [`Consumer::flush_acks`].
+    /// Queues the acknowledgement of a whole entry. It is sent by the next [`Consumer::flush_acks`] at the
+    /// latest.
     pub(crate) fn ack(&mut self, entry: &Entry) {
         self.acks.push(entry.id.clone());
         if self.acks.len() >= ACKS_MAX {
@@ -104,8 +106,8 @@ impl Consumer {
         }
     }
 
-    /// Acknowledges only the first `messages` of an entry's messages, as [`Consumer::ack`] does: the others are delivered
-    /// to the next consumer.
+    /// Queues an acknowledgement of only the first `messages` messages of an entry. The remaining messages
+    /// are redelivered to the next consumer.
     pub(crate) fn ack_first(&mut self, entry: &Entry, messages: usize) {
         self.acks.push(MessageIdData {
             ack_set: entry.remaining_after(messages),
@@ -114,7 +116,7 @@ impl Consumer {
         });
     }
 
-    /// Sends the acknowledgements that have gathered.
+    /// Sends all queued acknowledgements.
     pub(crate) fn flush_acks(&mut self) {
         if self.acks.is_empty() {
             return;
@@ -128,7 +130,7 @@ impl Consumer {
         self.connection.send(Command::Ack(ack));
     }
 
-    /// Sends what is left to acknowledge and closes the consumer; the subscription stays.
+    /// Sends the queued acknowledgements and closes the consumer. The subscription is not deleted.
     pub(crate) async fn close(mut self) -> Result<(), ClientError> {
         self.flush_acks();
         let id = self.id;
@@ -145,14 +147,15 @@ impl Consumer {
 
 impl Entry {
     fn parse(Delivery { command, entry }: Delivery) -> Result<Self, ClientError> {
-        let broken = |reason: String| ClientError::Protocol(format!("message from the broker: {reason}"));
+        let broken =
+            |reason: String| ClientError::Protocol(format!("invalid message from the broker: {reason}"));
         let parts = entry::split(&entry).map_err(|error| broken(error.to_string()))?;
         entry::verify_checksum(&parts.headers_and_payload).map_err(|error| broken(error.to_string()))?;
         let summary = message::summarize(&parts.metadata).map_err(|error| broken(error.to_string()))?;
         Ok(Self { id: command.message_id, ack_set: command.ack_set, summary, payload: parts.payload })
     }
 
-    /// Messages to be delivered: those acknowledged before (by index) are left out.
+    /// Returns the number of messages to deliver, excluding those already acknowledged by batch index.
     fn count(&self) -> u32 {
         if self.ack_set.is_empty() {
             return self.summary.num_messages;
@@ -160,13 +163,14 @@ impl Entry {
         (0..self.summary.num_messages).filter(|index| self.is_live(*index)).count() as u32
     }
 
-    /// Bit i of the set says that message i is still to be delivered; no set means all are.
+    /// Returns whether message `index` is unacknowledged. Bit i of the ack set is 1 for an unacknowledged
+    /// message i; an empty set means that all are unacknowledged.
     fn is_live(&self, index: u32) -> bool {
         let word = self.ack_set.get((index / 64) as usize).copied();
         self.ack_set.is_empty() || word.is_some_and(|word| (word >> (index % 64)) & 1 == 1)
     }
 
-    /// The set of messages that are left when the first `messages` of those to be delivered are acknowledged.
+    /// Returns the ack set that remains after the first `messages` unacknowledged messages are acknowledged.
     fn remaining_after(&self, messages: usize) -> Vec<i64> {
         let mut set = vec![0_i64; self.summary.num_messages.div_ceil(64) as usize];
         for index in (0..self.summary.num_messages).filter(|index| self.is_live(*index)).skip(messages) {
@@ -175,15 +179,16 @@ impl Entry {
         set
     }
 
-    /// `ledger:entry`, for messages about it.
+    /// Returns the entry's id as `ledger:entry`, for error messages.
     pub(crate) fn name(&self) -> String {
         format!("{}:{}", self.id.ledger_id, self.id.entry_id)
     }
 
-    /// The messages of this entry. Refuses compressed, encrypted and chunked ones, which this client cannot read.
+    /// Returns the unacknowledged messages of this entry. Fails for compressed, encrypted and chunked
+    /// entries, which this client cannot read.
     pub(crate) fn messages(&self) -> Result<Vec<Received>, ClientError> {
         let unreadable = |what: &str| {
-            Err(ClientError::Protocol(format!("entry {}: {what} cannot be read here", self.name())))
+            Err(ClientError::Protocol(format!("entry {}: this client cannot read {what}", self.name())))
         };
         if self.summary.compression != CompressionType::None as i32 {
             return unreadable("a compressed message");
@@ -218,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_of_a_batch_is_what_was_to_come_and_was_not_taken() {
+    fn the_remaining_ack_set_excludes_old_and_new_acknowledgements() {
         let summary = Summary { num_messages: 70, is_batch: true, ..Summary::default() };
         let entry = |ack_set| Entry {
             id: MessageIdData::default(),

@@ -1,7 +1,6 @@
-//! Which partitions a topic has, and which broker serves it.
+//! Sends partition metadata requests and topic lookups, which precede the creation of a producer or consumer.
 //!
-//! Called by: the client, before it creates a producer or consumer.
-//! Must never know: connections beyond the one it is given.
+//! Each function uses only the connection that it is given; the caller follows redirects.
 
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{
@@ -13,23 +12,23 @@ use super::ClientError;
 use super::connection::Connection;
 use super::url::Scheme;
 
-/// Redirects followed before giving up; the same as the official clients.
+/// Maximum number of lookup redirects to follow, as in the official clients.
 pub(super) const REDIRECTS_MAX: usize = 20;
 
-/// One answer to a lookup.
+/// The response to one lookup request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct LookupResponse {
     /// Service URL of a broker.
     pub(super) broker: String,
-    /// The broker named serves the topic; otherwise ask it again.
+    /// Whether `broker` serves the topic. If not, the lookup must be repeated at that broker.
     pub(super) is_final: bool,
-    /// What to say when asking again.
+    /// The `authoritative` flag to send when the lookup is repeated.
     pub(super) authoritative: bool,
-    /// Dial the service URL, and name the broker in CONNECT.
+    /// Whether to connect through the service URL (a proxy) and name the broker in CONNECT.
     pub(super) through_proxy: bool,
 }
 
-/// Number of partitions, 0 for a topic without.
+/// Returns the number of partitions of a topic, or 0 if it is not partitioned.
 pub(super) async fn partitions(connection: &Connection, topic: &str) -> Result<u32, ClientError> {
     let ask = |request_id| {
         Command::PartitionMetadata(Box::new(CommandPartitionedTopicMetadata {
@@ -45,17 +44,17 @@ pub(super) async fn partitions(connection: &Connection, topic: &str) -> Result<u
             Err(ClientError::refused(answer.error() as i32, answer.message().to_owned()))
         }
         Command::PartitionMetadataResponse(answer) => Ok(answer.partitions()),
-        _ => Err(ClientError::Protocol("partition metadata answered by another command".into())),
+        _ => Err(ClientError::Protocol("unexpected response type for a partition metadata request".into())),
     }
 }
 
-/// Asks once who serves `topic`.
+/// Sends one lookup request for `topic`, without following redirects.
 pub(super) async fn lookup(
     connection: &Connection,
     topic: &str,
     authoritative: bool,
     scheme: Scheme,
-) -> Result<Answer, ClientError> {
+) -> Result<LookupResponse, ClientError> {
     use command_lookup_topic_response::LookupType;
     let ask = |request_id| {
         Command::LookupTopic(Box::new(CommandLookupTopic {
@@ -66,17 +65,20 @@ pub(super) async fn lookup(
         }))
     };
     let Command::LookupTopicResponse(answer) = connection.request(ask).await? else {
-        return Err(ClientError::Protocol("lookup answered by another command".into()));
+        return Err(ClientError::Protocol("unexpected response type for a lookup request".into()));
     };
     if answer.response() == LookupType::Failed {
         return Err(ClientError::refused(answer.error() as i32, answer.message().to_owned()));
     }
-    // QUIC is served at the address of TLS.
+    // QUIC uses the same address as TLS.
     let broker =
         if scheme == Scheme::Plain { &answer.broker_service_url } else { &answer.broker_service_url_tls };
-    let unnamed =
-        || ClientError::Protocol(format!("the broker of {topic} has no address of this URL's kind"));
-    Ok(Answer {
+    let unnamed = || {
+        ClientError::Protocol(format!(
+            "the broker of {topic} advertises no address for the scheme of the service URL"
+        ))
+    };
+    Ok(LookupResponse {
         broker: broker.clone().ok_or_else(unnamed)?,
         is_final: answer.response() == LookupType::Connect,
         authoritative: answer.authoritative(),

@@ -1,8 +1,8 @@
-//! A lean Pulsar client of our own: lookup, producers with batching and pipelining, consumers with permits.
+//! Implements a minimal Pulsar client: lookups, producers with batching and pipelining, and consumers with
+//! flow control.
 //!
-//! Called by: `magnetar client` and `magnetar perf`.
-//! Must never know: anything of our broker beyond the public protocol; it must work against any Pulsar broker. It does not
-//! reconnect: a lost connection is an error that its user reports.
+//! `magnetar client` and `magnetar perf` use it. The client relies only on the public protocol and must work
+//! against any Pulsar broker. It does not reconnect: a lost connection is returned to the caller as an error.
 
 mod batcher;
 mod connection;
@@ -32,14 +32,15 @@ use self::transport::Transport;
 use self::url::{Scheme, ServiceUrl};
 use crate::login::Login;
 
-/// Which connection a topic needs: where to dial, and for which broker behind a proxy.
+/// The key of a pooled connection: the address to connect to and, if that is a proxy, the broker behind it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Route {
     dial: String,
     proxied_broker: Option<String>,
 }
 
-/// A client of one cluster; cheap to clone. Connections are opened on first use and closed with the last user.
+/// A client of one cluster; cheap to clone. Connections are opened on first use and closed when their last
+/// user is dropped.
 #[derive(Clone)]
 pub(crate) struct Client {
     env: Environment,
@@ -50,19 +51,21 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// A client of the cluster behind `service_url` (`pulsar://host:6650`). Nothing is dialled yet.
+    /// Creates a client for the cluster at `service_url` (`pulsar://host:6650`) without connecting yet.
     pub(crate) fn new(service_url: &str, login: &Login, env: Environment) -> anyhow::Result<Self> {
         let service: ServiceUrl = service_url.parse()?;
         let transport = Arc::new(Transport::new(service.scheme, env.network.clone(), login)?);
         Ok(Self { env, service, transport, credentials: login.credentials(), connections: Arc::default() })
     }
 
-    /// Before the process ends: over QUIC brokers would otherwise wait for it.
+    /// Closes all QUIC connections. Call this before the process exits; otherwise brokers keep them until
+    /// they time out.
     pub(crate) async fn close(&self) {
         self.transport.close().await;
     }
 
-    /// The names that a topic consists of: its partitions, or itself. Asks the broker, which may create the topic.
+    /// Returns the names of a topic's partitions, or the topic's own name if it is not partitioned. The
+    /// request may make the broker create the topic.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, ClientError> {
         let connection = self.connection(self.service_route()).await?;
         let count = lookup::partitions(&connection, topic).await?;
@@ -92,7 +95,7 @@ impl Client {
         Route { dial: self.service.address().to_owned(), proxied_broker: None }
     }
 
-    /// A connection to the broker that serves `topic`.
+    /// Looks up `topic` and returns a connection to the broker that serves it.
     async fn connection_to(&self, topic: &str) -> Result<Connection, ClientError> {
         let mut route = self.service_route();
         let mut authoritative = false;
@@ -106,7 +109,8 @@ impl Client {
                 Route { dial: broker, proxied_broker: None }
             };
             if answer.is_final {
-                // Over QUIC each producer and consumer has a stream, so that none waits for a packet of another.
+                // Over QUIC each producer and consumer gets its own stream, which avoids head-of-line
+                // blocking between them.
                 return match self.service.scheme {
                     Scheme::Quic => self.open(&route).await,
                     Scheme::Plain | Scheme::Tls => self.connection(route).await,
@@ -114,7 +118,7 @@ impl Client {
             }
             authoritative = answer.authoritative;
         }
-        Err(ClientError::Protocol(format!("lookup of {topic} was redirected too often")))
+        Err(ClientError::Protocol(format!("the lookup of {topic} was redirected too many times")))
     }
 
     async fn open(&self, route: &Route) -> Result<Connection, ClientError> {

@@ -1,7 +1,7 @@
-//! A producer on one topic: pipelined sends, receipts in order.
+//! Implements a producer on one topic, with pipelined sends and in-order receipts.
 //!
-//! Called by: `client produce` and `perf produce`, each from one task that owns it.
-//! Must never know: rates or timers; its owner decides when to send, when to flush and how much may be in flight.
+//! `client produce` and `perf produce` each own their producers from a single task. The producer has no rates
+//! or timers: its owner decides when to send, when to flush and how many messages may be in flight.
 
 use std::collections::VecDeque;
 
@@ -14,22 +14,23 @@ use super::batcher::{Batcher, Outgoing};
 use super::connection::{Connection, ProducerEvent};
 use super::{Batching, ClientError, Message};
 
-/// The broker has stored what one SEND carried.
+/// The broker's confirmation that it stored the messages of one SEND.
 #[derive(Debug)]
 pub(crate) struct Receipt<T> {
-    /// The tokens of its messages, in the order they were sent.
+    /// The tokens of the stored messages, in the order in which they were sent.
     pub(crate) tokens: Vec<T>,
 }
 
-/// A producer; `T` comes back with each message's receipt.
+/// A producer on one topic or partition. `T` is a token that is returned with each message's receipt.
 pub(crate) struct Producer<T> {
     connection: Connection,
     clock: SharedClock,
     id: u64,
     batcher: Batcher<T>,
-    /// Sent and not answered, oldest first: receipts come in this order.
+    /// First sequence id and tokens of each SEND that awaits its receipt, oldest first. Receipts arrive in
+    /// this order.
     in_flight: VecDeque<(u64, Vec<T>)>,
-    /// Messages in `in_flight` and in the open batch.
+    /// Number of messages in `in_flight` and in the open batch.
     outstanding: usize,
     events: mpsc::UnboundedReceiver<ProducerEvent>,
 }
@@ -53,26 +54,28 @@ impl<T> Producer<T> {
             }))
         };
         let Command::ProducerSuccess(answer) = connection.request(ask).await? else {
-            return Err(ClientError::Protocol("PRODUCER answered by another command".into()));
+            return Err(ClientError::Protocol("unexpected response type for a PRODUCER request".into()));
         };
         let next_sequence_id = u64::try_from(answer.last_sequence_id() + 1).unwrap_or(0);
         let batcher = Batcher::new(answer.producer_name, batching, next_sequence_id);
         Ok(Self { connection, clock, id, batcher, in_flight: VecDeque::new(), outstanding: 0, events })
     }
 
-    /// Messages without a receipt yet, those in the open batch included.
+    /// Returns the number of messages without a receipt, including those in the open batch.
     pub(crate) fn outstanding(&self) -> usize {
         self.outstanding
     }
 
-    /// Messages in the open batch.
+    /// Returns the number of messages in the open batch.
     pub(crate) fn waiting(&self) -> usize {
         self.batcher.waiting()
     }
 
-    /// Sends a message, or puts it into the open batch. Never waits: bound [`Producer::outstanding`] yourself.
+    /// Sends a message or adds it to the open batch. Never blocks, so the caller must limit
+    /// [`Producer::outstanding`].
     pub(crate) fn send(&mut self, message: Message, token: T) -> Result<(), ClientError> {
-        // The command and the metadata have room of their own in the frame.
+        // Only the payload is checked, because the frame limit allows extra space for the command and the
+        // metadata.
         let max = self.connection.max_message_bytes();
         if message.payload.len() > max {
             return Err(ClientError::TooLarge { size: message.payload.len(), max });
@@ -94,19 +97,19 @@ impl<T> Producer<T> {
         }
     }
 
-    /// The next receipt. Cancel-safe. After an error the producer is of no more use.
+    /// Waits for the next receipt. Cancel-safe. After an error the producer must not be used again.
     pub(crate) async fn receipt(&mut self) -> Result<Receipt<T>, ClientError> {
         let event = self.events.recv().await;
         self.handle(event)
     }
 
-    /// The next receipt if one has arrived already.
+    /// Returns the next receipt if one has already arrived.
     pub(crate) fn try_receipt(&mut self) -> Option<Result<Receipt<T>, ClientError>> {
         let event = self.events.try_recv().ok()?;
         Some(self.handle(Some(event)))
     }
 
-    /// Sends the open batch and waits for all receipts, giving each to `on_receipt`; then closes the producer.
+    /// Sends the open batch, passes every outstanding receipt to `on_receipt`, and then closes the producer.
     pub(crate) async fn close(mut self, mut on_receipt: impl FnMut(Receipt<T>)) -> Result<(), ClientError> {
         self.flush();
         while self.outstanding > 0 {
@@ -124,7 +127,9 @@ impl<T> Producer<T> {
         let send = CommandSend {
             producer_id: self.id,
             sequence_id: first_sequence_id,
-            num_messages: Some(i32::try_from(tokens.len()).expect("batches are bounded far below 2^31")),
+            num_messages: Some(
+                i32::try_from(tokens.len()).expect("a batch has far fewer than 2^31 messages"),
+            ),
             highest_sequence_id: (last_sequence_id > first_sequence_id).then_some(last_sequence_id),
             ..Default::default()
         };

@@ -1,4 +1,4 @@
-//! The client against a peer that follows a script, frame by frame, over a real loopback socket.
+//! Tests the client against a scripted broker, frame by frame, over a real loopback socket.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::Environment;
@@ -23,7 +23,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// Accepts, and answers the handshake and the lookup of whatever topic.
+    /// Accepts a connection and responds to its handshake and to its topic lookup.
     async fn accept(listener: &TcpListener) -> Self {
         let (socket, _) = listener.accept().await.unwrap();
         let mut peer = Peer { socket, buffer: BytesMut::new(), decoder: Decoder::new(MAX_FRAME_SIZE) };
@@ -95,7 +95,7 @@ fn text(payload: &'static str) -> Message {
 }
 
 #[tokio::test]
-async fn sends_are_pipelined_and_receipts_give_tokens_back_in_order() {
+async fn sends_are_pipelined_and_receipts_return_tokens_in_order() {
     let (listener, url, client) = listen().await;
     let script = tokio::spawn(async move {
         let mut peer = Peer::accept(&listener).await;
@@ -114,7 +114,8 @@ async fn sends_are_pipelined_and_receipts_give_tokens_back_in_order() {
                 other => panic!("unexpected {other:?}"),
             }
         }
-        // Both came before any receipt. The numbers go on behind the broker's last one.
+        // Both SENDs arrived before any receipt. Their sequence ids continue after the broker's last sequence
+        // id.
         assert_eq!(sends, [(5, Some(6), Some(2)), (7, None, Some(1))]);
         peer.receipt(id, 5).await;
         peer.receipt(id, 7).await;
@@ -174,11 +175,13 @@ async fn a_lost_connection_fails_what_waits_on_it() {
 }
 
 #[tokio::test]
-async fn refusals_carry_the_brokers_words() {
+async fn errors_include_the_message_from_the_broker() {
     let (listener, _, client) = listen().await;
     let script = tokio::spawn(async move {
         let mut peer = Peer::accept(&listener).await;
-        let Command::PartitionMetadata(ask) = peer.receive().await.command else { panic!("no question") };
+        let Command::PartitionMetadata(ask) = peer.receive().await.command else {
+            panic!("no PARTITIONED_METADATA")
+        };
         peer.send(Command::PartitionMetadataResponse(CommandPartitionedTopicMetadataResponse {
             partitions: Some(2),
             request_id: ask.request_id,
@@ -236,7 +239,7 @@ async fn a_consumer_renews_permits_skips_what_is_acknowledged_and_acks_entries()
         let message = CommandMessage {
             consumer_id,
             message_id: MessageIdData { ledger_id: 3, entry_id: 9, ..Default::default() },
-            // The second message was acknowledged before.
+            // The second message of the batch is already acknowledged.
             ack_set: vec![0b101],
             ..Default::default()
         };

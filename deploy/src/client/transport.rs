@@ -1,6 +1,4 @@
-//! How brokers are reached: TCP, TLS, or streams of one QUIC connection to each.
-//!
-//! Called by: the client. Must never know: what is said on a stream.
+//! Opens byte streams to brokers over TCP, TLS or QUIC. This module does not interpret the bytes.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,18 +12,18 @@ use tokio::sync::Mutex;
 use super::url::Scheme;
 use crate::login::Login;
 
-/// Streams that are opened on one connection; a broker allows a few more at a time.
+/// Maximum number of streams opened on one QUIC connection. A broker allows slightly more concurrent streams.
 const STREAMS_MAX: usize = 1_000;
 
 pub(super) enum Transport {
     Plain(Arc<dyn Network>),
     Tls(Arc<dyn Network>, TlsClient),
-    Quic(TlsClient, Mutex<HashMap<String, Dialling>>),
+    Quic(TlsClient, Mutex<HashMap<String, QuicConnections>>),
 }
 
 /// The QUIC connections to one broker.
 #[derive(Default)]
-pub(super) struct Dialling {
+pub(super) struct QuicConnections {
     connections: Vec<Dialled>,
     streams: usize,
 }
@@ -45,7 +43,7 @@ impl Transport {
             Self::Tls(network, tls) => tls.connect(network.connect(address).await?, address).await,
             Self::Quic(tls, brokers) => {
                 let mut brokers = brokers.lock().await;
-                let Dialling { connections, streams } = brokers.entry(address.to_owned()).or_default();
+                let QuicConnections { connections, streams } = brokers.entry(address.to_owned()).or_default();
                 let number = *streams / STREAMS_MAX;
                 if number == connections.len() {
                     connections.push(Dialled::connect(address, tls).await?);

@@ -1,13 +1,12 @@
-//! Service URLs: `pulsar://`, `pulsar+ssl://` or `pulsar+quic://`, then `host[:port]`.
+//! Parses service URLs: `pulsar://`, `pulsar+ssl://` or `pulsar+quic://`, followed by `host[:port]`.
 //!
-//! Called by: the client, for what the user typed and for what lookups answer.
-//! Must never know: how to reach the address.
+//! The client parses both user input and lookup responses with it. This module does not open connections.
 
 use std::str::FromStr;
 
 use super::ClientError;
 
-const SCHEMES: &str = "it must begin with pulsar://, pulsar+ssl:// or pulsar+quic://";
+const SCHEMES: &str = "must begin with pulsar://, pulsar+ssl:// or pulsar+quic://";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scheme {
@@ -16,7 +15,7 @@ pub(super) enum Scheme {
     Quic,
 }
 
-/// The address in a service URL.
+/// A parsed service URL: its scheme and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServiceUrl {
     pub(super) scheme: Scheme,
@@ -24,7 +23,7 @@ pub(super) struct ServiceUrl {
 }
 
 impl ServiceUrl {
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
@@ -46,14 +45,14 @@ impl FromStr for ServiceUrl {
         };
         let authority = rest.trim_end_matches('/');
         if authority.is_empty() || authority.contains(['/', ',', ' ', '@']) {
-            return refuse("it must name one host");
+            return refuse("must name exactly one host");
         }
-        // A bracketed IPv6 address has colons of its own.
+        // The colons inside a bracketed IPv6 address do not separate a port.
         let after_host = authority.rfind(']').map_or(authority, |end| &authority[end..]);
         let address = match after_host.rsplit_once(':') {
             None => format!("{authority}:{default_port}"),
             Some((_, port)) if port.parse::<u16>().is_ok_and(|port| port != 0) => authority.to_owned(),
-            Some(_) => return refuse("its port is not a number from 1 to 65535"),
+            Some(_) => return refuse("the port must be a number from 1 to 65535"),
         };
         Ok(Self { scheme, address })
     }

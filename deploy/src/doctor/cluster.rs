@@ -1,4 +1,4 @@
-//! What a running cluster tells of itself, and whether etcd answers.
+//! Checks the health of a running cluster and of etcd.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,14 +12,16 @@ use crate::admin::Rest;
 use crate::metadata;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const CLOCKS_APART_MS: u64 = 2_000;
+const CLOCK_SKEW_MS_MAX: u64 = 2_000;
 const SLOW_ETCD: Duration = Duration::from_millis(100);
 
-/// An error: no broker answers. That is a failure if one `is_expected`.
+/// Checks that a broker responds. If none does, returns a failure when `is_expected` is set and a warning
+/// otherwise.
 pub(crate) fn reach(rest: &Rest, is_expected: bool) -> Result<(), Finding> {
     let Err(error) = rest.text("/status.html") else { return Ok(()) };
-    let (finding, cure) = (Finding::new("broker", error), "start one: `magnetar standalone`");
-    Err(if is_expected { finding.fail(cure) } else { finding.warn_if(true, cure) })
+    let (finding, fix) =
+        (Finding::new("broker", error), "start a broker, for example with `magnetar standalone`");
+    Err(if is_expected { finding.fail(fix) } else { finding.warn_if(true, fix) })
 }
 
 pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
@@ -30,7 +32,7 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         Err(error) => {
             return vec![
                 Finding::new("cluster", error)
-                    .fail("ask a broker of this version, as a superuser or a metrics role"),
+                    .fail("connect to a broker of this version, and log in as a superuser or a metrics role"),
             ];
         }
     };
@@ -40,35 +42,44 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         .extend(alerts.iter().map(|alert| Finding::new("cluster", &alert.what).warn_if(true, &alert.advice)));
     findings.push(match rest.text("/admin/v2/brokers/health") {
         Ok(_) => Finding::new("storage", "a test message was stored and read back"),
-        Err(error) => {
-            Finding::new("storage", error).fail("mend the bookies or etcd first: nothing can be published")
-        }
+        Err(error) => Finding::new("storage", error)
+            .fail("fix the bookies or etcd first; no messages can be published until then"),
     });
     findings
 }
 
-/// Each broker has read its clock between the two times.
+/// Checks for clock skew between this machine and the brokers. Each broker read its clock between `asked_ms`
+/// and `answered_ms`.
 fn clocks(brokers: &[Broker], asked_ms: u64, answered_ms: u64) -> Finding {
     let apart = |broker: &Broker| {
         asked_ms.saturating_sub(broker.time_ms).max(broker.time_ms.saturating_sub(answered_ms))
     };
-    match brokers.iter().max_by_key(|broker| apart(broker)).filter(|broker| apart(broker) > CLOCKS_APART_MS) {
-        None => Finding::new("clock", "the brokers and this machine agree"),
+    match brokers.iter().max_by_key(|broker| apart(broker)).filter(|broker| apart(broker) > CLOCK_SKEW_MS_MAX)
+    {
+        None => Finding::new("clock", "the clocks of the brokers and this machine agree"),
         Some(broker) => Finding::new(
             "clock",
-            format!("broker {} and this machine are {} s apart", broker.id, apart(broker) / 1000),
+            format!(
+                "the clocks of broker {} and this machine are {} s apart",
+                broker.id,
+                apart(broker) / 1000
+            ),
         )
         .warn_if(
             true,
-            "run NTP on both (`timedatectl set-ntp true`): expiry, delays and tokens go by the clock",
+            "run NTP on both (`timedatectl set-ntp true`); message expiry, delayed delivery and token \
+             expiry depend on the clock",
         ),
     }
 }
 
 fn versions(brokers: &[Broker]) -> Finding {
     let all = Vec::from_iter(brokers.iter().map(|broker| broker.version.as_str()).collect::<BTreeSet<_>>());
-    Finding::new("versions", format!("this program is {VERSION}, the brokers are {}", all.join(" and ")))
-        .warn_if(all != [VERSION], "finish the upgrade, so that all are the same")
+    Finding::new(
+        "versions",
+        format!("this program is version {VERSION}; the brokers run {}", all.join(" and ")),
+    )
+    .warn_if(all != [VERSION], "finish the upgrade so that all run the same version")
 }
 
 pub(crate) async fn etcd(settings: &metadata::Settings) -> Finding {
@@ -81,10 +92,9 @@ pub(crate) async fn etcd(settings: &metadata::Settings) -> Finding {
     };
     match read.await {
         Ok(time) => Finding::new("etcd", format!("a read takes {time:.1?}"))
-            .warn_if(time > SLOW_ETCD, "give etcd a disk of its own, near the brokers"),
-        Err(error) => {
-            Finding::new("etcd", format!("{error:#}")).fail("start etcd, or correct --metadata and its login")
-        }
+            .warn_if(time > SLOW_ETCD, "run etcd on a dedicated disk, close to the brokers"),
+        Err(error) => Finding::new("etcd", format!("{error:#}"))
+            .fail("start etcd, or correct --metadata and its credentials"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What this machine gives a process: disk, limits, ports.
+//! Checks the local machine: disk latency and space, resource limits, and ports.
 
 use std::io;
 use std::net::TcpListener;
@@ -14,19 +14,20 @@ use super::Finding;
 
 const SYNCS: usize = 100;
 const SYNCS_WITHIN: Duration = Duration::from_secs(1);
-/// Every receipt waits for a sync.
+/// Median disk sync latency above which the doctor warns. Every publish waits for a sync.
 const SLOW_SYNC: Duration = Duration::from_millis(5);
-/// `TMPFS_MAGIC`.
+/// The file system type of tmpfs (`TMPFS_MAGIC`).
 const IN_MEMORY: rustix::fs::FsWord = 0x0102_1994;
 
-/// Of the folder, or of the one that it would be made in.
+/// Measures the sync latency and free space of the disk that holds `folder`, or its nearest existing
+/// ancestor.
 pub(crate) fn disk(folder: &Path) -> Vec<Finding> {
     let there = folder.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     measure(there).unwrap_or_else(|error| {
-        let seen = format!("{} cannot be written: {error}", folder.display());
+        let seen = format!("cannot write to {}: {error}", folder.display());
         vec![
             Finding::new("disk", seen)
-                .fail("run this as the user of the service, or name another --data-dir"),
+                .fail("run this command as the service's user, or choose another --data-dir"),
         ]
     })
 }
@@ -48,14 +49,15 @@ fn measure(folder: &Path) -> io::Result<Vec<Finding>> {
             "disk",
             format!("a sync in {} takes {usual:.1?}, at worst {worst:.1?}", folder.display()),
         )
-        .warn_if(usual > SLOW_SYNC, "put the journal on a local SSD: every receipt waits for a sync")
+        .warn_if(usual > SLOW_SYNC, "put the journal on a local SSD; every publish waits for a disk sync")
         .warn_if(
             rustix::fs::fstatfs(&file)?.f_type == IN_MEMORY,
-            "use a folder on a disk: this one is in memory, and gone after a reboot",
+            "use a directory on a disk; this one is in memory (tmpfs) and is lost on reboot",
         ),
         Finding::new("space", format!("{} of {} are free", size(free), size(total))).warn_if(
             free < total / 7,
-            "free or add space before the bookie turns read-only: `magnetar admin topics list --sort size`",
+            "free or add disk space before the bookie becomes read-only; `magnetar admin topics list \
+             --sort size` shows the largest topics",
         ),
     ])
 }
@@ -67,18 +69,18 @@ pub(crate) fn limits() -> Vec<Finding> {
             .warn_if(files < crate::FEW_OPEN_FILES, open_files::ADVICE),
         Finding::new("memory", size(bytes)).warn_if(
             bytes < memory::COMFORTABLE_BYTES,
-            "give it 2 GiB; with less, buffers and caches are smaller",
+            "provide at least 2 GiB; with less, buffers and caches are reduced",
         ),
     ]
 }
 
-/// Whether a role could listen there.
+/// Checks whether a server could listen on this loopback port.
 pub(crate) fn port(port: u16) -> Finding {
     match TcpListener::bind(("127.0.0.1", port)) {
         Ok(_) => Finding::new("port", format!("{port} is free")),
         Err(error) => {
-            let cure = format!("stop what `ss -ltnp 'sport = {port}'` shows, or use other ports");
-            Finding::new("port", format!("{port}: {error}")).fail(&cure)
+            let fix = format!("stop the process that `ss -ltnp 'sport = {port}'` shows, or use another port");
+            Finding::new("port", format!("{port}: {error}")).fail(&fix)
         }
     }
 }

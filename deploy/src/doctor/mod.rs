@@ -1,6 +1,7 @@
-//! Checks of a machine and of a cluster, each with its cure.
+//! Checks a machine and a cluster, and suggests a fix for each problem.
 //!
-//! Called by: `magnetar doctor` and `magnetar bundle`. Must never change anything but a temporary file and a broker's test topic.
+//! `magnetar doctor` and `magnetar bundle` run these checks. A check must not modify anything except a
+//! temporary file and a broker's health check topic.
 
 pub(crate) mod cluster;
 pub(crate) mod machine;
@@ -15,7 +16,7 @@ pub(crate) struct Finding {
     verdict: Verdict,
 }
 
-/// With the cure.
+/// The result of a check. A warning or failure carries the suggested fix.
 enum Verdict {
     Good,
     Warning(String),
@@ -27,13 +28,13 @@ impl Finding {
         Finding { subject, seen: seen.to_string(), verdict: Verdict::Good }
     }
 
-    /// It works, and could be better.
-    fn warn_if(self, is_so: bool, cure: &str) -> Self {
-        if is_so { Finding { verdict: Verdict::Warning(cure.into()), ..self } } else { self }
+    /// Turns the finding into a warning with the given fix if the condition holds.
+    fn warn_if(self, condition: bool, fix: &str) -> Self {
+        if condition { Finding { verdict: Verdict::Warning(fix.into()), ..self } } else { self }
     }
 
-    fn fail(self, cure: &str) -> Self {
-        Finding { verdict: Verdict::Failure(cure.into()), ..self }
+    fn fail(self, fix: &str) -> Self {
+        Finding { verdict: Verdict::Failure(fix.into()), ..self }
     }
 
     pub(crate) fn is_failure(&self) -> bool {
@@ -43,12 +44,12 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mark, cure) = match &self.verdict {
+        let (mark, fix) = match &self.verdict {
             Verdict::Good => ("ok", None),
-            Verdict::Warning(cure) => ("WARN", Some(cure)),
-            Verdict::Failure(cure) => ("FAIL", Some(cure)),
+            Verdict::Warning(fix) => ("WARN", Some(fix)),
+            Verdict::Failure(fix) => ("FAIL", Some(fix)),
         };
         write!(f, "{mark:6}{:12}{}", self.subject, printable(&self.seen))?;
-        cure.map_or(Ok(()), |cure| write!(f, "\n{:18}cure: {}", "", printable(cure)))
+        fix.map_or(Ok(()), |fix| write!(f, "\n{:18}fix: {}", "", printable(fix)))
     }
 }

@@ -1,7 +1,6 @@
-//! The receiving side: one task a consumer; acknowledges everything.
+//! Implements `magnetar perf consume`, with one task per consumer. Every message is acknowledged.
 //!
-//! Called by: `magnetar perf consume`.
-//! Must never know: the publishing side, but for the time in a payload.
+//! The only thing shared with the producer side is the timestamp in each payload.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,10 +16,10 @@ use super::stats::Shared;
 use super::{Limits, Target, age_ns, report};
 use crate::client::{Client, Consumer, SubType, Subscribe};
 
-/// Acknowledgements are gathered this long; the official clients' default.
+/// Time for which acknowledgements are grouped before they are sent, as in the official clients.
 const ACK_DELAY: Duration = Duration::from_millis(100);
 
-/// What to receive.
+/// The settings of a `perf consume` run.
 #[derive(Clone, Debug)]
 pub(crate) struct ConsumeConfig {
     pub(crate) target: Target,
@@ -28,13 +27,13 @@ pub(crate) struct ConsumeConfig {
     pub(crate) subscription: String,
     pub(crate) kind: SubType,
     pub(crate) from_earliest: bool,
-    /// Of each topic.
+    /// Number of consumers per topic or partition.
     pub(crate) consumers: u32,
-    /// Messages that may be on their way to each consumer.
+    /// Receiver queue size of each consumer, in messages.
     pub(crate) queue: u32,
 }
 
-/// Receives until a limit or a signal, then prints the summary.
+/// Consumes until a limit is reached or a stop signal arrives, then prints the summary.
 pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::Result<()> {
     let clock = Environment::system().clock;
     let received = Arc::new(AtomicU64::new(0));
@@ -58,7 +57,7 @@ pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::R
     report::print_summary(&config.target, "consume", &figures)
 }
 
-/// Receives until all workers together have `wanted` messages.
+/// Receives messages until all workers together have received `wanted`.
 async fn work(
     mut consumer: Consumer,
     clock: SharedClock,
@@ -66,7 +65,8 @@ async fn work(
     received: Arc<AtomicU64>,
     wanted: Option<u64>,
 ) -> anyhow::Result<()> {
-    // No timer runs for a consumer that gets nothing: there may be thousands.
+    // The acknowledgement timer runs only after a message arrives, because there may be thousands of idle
+    // consumers.
     let mut acks_due = None;
     while wanted.is_none_or(|wanted| received.load(Ordering::Relaxed) < wanted) {
         tokio::select! {

@@ -1,10 +1,11 @@
-//! The load generator: publishes and receives at a rate or flat-out, and measures latency free of coordinated omission.
+//! Implements the load generator, which publishes and consumes at a fixed or unlimited rate and measures
+//! latency without coordinated omission.
 //!
-//! Called by: `magnetar perf`, and through it by the bench target.
-//! Must never know: anything about the server but its public protocol.
+//! `magnetar perf` runs it, and the benchmarks run that command. It relies only on the server's public
+//! protocol.
 //!
-//! Each payload begins with the time it was due, as eight big-endian bytes of nanoseconds since the Unix epoch: the
-//! consuming side, which may be another process, takes end-to-end latency from it.
+//! Each payload starts with its scheduled send time, as eight big-endian bytes of nanoseconds since the Unix
+//! epoch. The consumer, which may be another process, computes end-to-end latency from that timestamp.
 
 mod consume;
 mod pace;
@@ -20,19 +21,19 @@ pub(crate) use self::consume::{ConsumeConfig, consume};
 pub(crate) use self::produce::{ProduceConfig, produce};
 use crate::client::{Client, ClientError};
 
-/// Where to work and how to tell about it.
+/// The topics to use and the output format of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) topics: Vec<String>,
-    /// The summary is JSON on stdout, and the periodic lines move to stderr.
+    /// Whether the summary is printed as JSON on stdout, with the periodic lines on stderr.
     pub(crate) json: bool,
 }
 
-/// Producers or consumers that are being created at a time.
+/// Maximum number of producers or consumers that are created concurrently.
 const OPENING_MAX: usize = 64;
 
 impl Target {
-    /// What `open` makes of each partition of each topic, `each` times.
+    /// Calls `open` `each` times for every partition of every topic, and returns the results.
     async fn open<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         client: &Client,
@@ -46,28 +47,28 @@ impl Target {
     }
 }
 
-/// When to end.
+/// The conditions that end a run, and its warm-up time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) messages: Option<u64>,
-    /// Counted from the end of the warm-up.
+    /// Maximum duration of the run, counted from the end of the warm-up.
     pub(crate) duration: Option<Duration>,
-    /// Not in the figures.
+    /// Initial period that is excluded from the results.
     pub(crate) warmup: Duration,
 }
 
-/// Bytes at the front of a payload that hold its time.
+/// Length of the timestamp at the start of each payload.
 const STAMP_BYTES: usize = 8;
 
-/// Writes the time a message was due into its payload, which has at least [`STAMP_BYTES`].
+/// Writes a message's scheduled send time into its payload, which must have at least [`STAMP_BYTES`] bytes.
 fn stamp(payload: &mut [u8], due_ns: u64) {
     payload[..STAMP_BYTES].copy_from_slice(&due_ns.to_be_bytes());
 }
 
-/// How long ago `payload` was due; None if it has no time that makes sense (another program published it, or the
-/// clocks of the two machines differ).
+/// Returns the time since the scheduled send time in `payload`. Returns `None` if the timestamp is
+/// implausible, because another program published the message or the two machines' clocks differ.
 fn age_ns(payload: &[u8], now_ns: u64) -> Option<u64> {
-    /// A day: older "times" are other people's payloads.
+    /// Maximum plausible age (one day). An older value means that the payload has no timestamp.
     const OLDEST_NS: u64 = 86_400_000_000_000;
     let due_ns = u64::from_be_bytes(payload.get(..STAMP_BYTES)?.try_into().ok()?);
     now_ns.checked_sub(due_ns).filter(|age| *age < OLDEST_NS)

@@ -1,8 +1,7 @@
-//! When each message is due at a fixed rate, and a timer exact enough to send it then.
+//! Computes each message's send time at a fixed rate, and provides a timer that is precise enough to meet it.
 //!
-//! Called by: the producing side of perf.
-//! Must never know: whether sending keeps up. The schedule never shifts because of a slow system: that is what makes
-//! latencies measured from it free of coordinated omission.
+//! The schedule never shifts when sending falls behind. Latencies measured from the scheduled time are
+//! therefore free of coordinated omission.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -15,8 +14,8 @@ use rustix::time::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Nanoseconds of the system's real-time clock: read by producer and consumer, which may be two processes.
-/// A load generator measures the real world, so this is not the simulated clock of the servers.
+/// Returns the system's real-time clock in nanoseconds since the Unix epoch. The producer and the consumer
+/// may be separate processes, so both read this clock instead of the servers' injectable clock.
 pub(super) fn unix_nanos() -> u64 {
     let now = clock_gettime(ClockId::Realtime);
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
@@ -31,17 +30,17 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// `rate` in messages a second, above 0; the first message is due at `start_ns`.
+    /// Creates a schedule of `rate` messages per second (above 0) whose first message is due at `start_ns`.
     pub(super) fn new(start_ns: u64, rate: f64) -> Self {
         Self { start_ns, rate, taken: 0 }
     }
 
-    /// When the next message is due.
+    /// Returns the time at which the next message is due.
     pub(super) fn next_due_ns(&self) -> u64 {
         self.start_ns + (self.taken as f64 * 1e9 / self.rate) as u64
     }
 
-    /// Takes the next message if it is due at `now_ns`, and tells when it was due.
+    /// Advances the schedule if the next message is due at `now_ns`, and returns that message's due time.
     pub(super) fn take(&mut self, now_ns: u64) -> Option<u64> {
         let due_ns = self.next_due_ns();
         (due_ns <= now_ns).then(|| {
@@ -51,11 +50,11 @@ impl Schedule {
     }
 }
 
-/// A kernel timer with microseconds of slack, where the runtime's own timer has a millisecond.
+/// A kernel timer (timerfd) with microsecond precision. Tokio's timer has only millisecond precision.
 pub(super) struct Timer(AsyncFd<OwnedFd>);
 
 impl Timer {
-    /// Must be called inside the runtime.
+    /// Creates a timer. Must be called inside the Tokio runtime.
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
@@ -67,7 +66,7 @@ impl Timer {
         Ok(Self(registered))
     }
 
-    /// Waits `delay`; cancel-safe, a later call starts anew.
+    /// Waits for `delay`. Cancel-safe: each call resets the timer.
     pub(super) async fn wait(&self, delay: Duration) -> io::Result<()> {
         if delay.is_zero() {
             return Ok(());
@@ -77,7 +76,8 @@ impl Timer {
         timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &once)?;
         loop {
             let mut ready = self.0.readable().await?;
-            // An expiry of an earlier, cancelled wait is not readable any more after the timer was set again.
+            // Resetting the timer discarded any expiry of an earlier, cancelled wait, so a successful read
+            // belongs to this wait.
             let read = ready.try_io(|timer| Ok(rustix::io::read(timer.get_ref(), &mut [0_u8; 8])?));
             match read {
                 Ok(Ok(_)) => return Ok(()),
@@ -98,7 +98,8 @@ mod tests {
         assert_eq!(schedule.take(999), None);
         assert_eq!(schedule.take(1_000), Some(1_000));
         assert_eq!(schedule.take(1_000), None);
-        // A stall of two seconds: all eight messages that were due come at once, each with its own due time.
+        // After a stall of two seconds, all eight overdue messages are returned at once, each with its own
+        // due time.
         let late = std::iter::from_fn(|| schedule.take(2_000_001_000)).collect::<Vec<_>>();
         assert_eq!(late.len(), 8);
         assert_eq!(late[0], 250_001_000);

@@ -1,7 +1,4 @@
-//! The publishing side: one task a producer, each with a share of the rate.
-//!
-//! Called by: `magnetar perf produce`.
-//! Must never know: the consuming side.
+//! Implements `magnetar perf produce`, with one task per producer and an equal share of the rate for each.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,27 +13,27 @@ use super::stats::{Recorder, Shared};
 use super::{Limits, Target, report, stamp};
 use crate::client::{Batching, Client, Message, Producer, Receipt};
 
-/// What to publish.
+/// The settings of a `perf produce` run.
 #[derive(Clone, Debug)]
 pub(crate) struct ProduceConfig {
     pub(crate) target: Target,
     pub(crate) limits: Limits,
-    /// Messages a second over all producers; 0 is flat-out.
+    /// Total rate of all producers in messages per second; 0 means unlimited.
     pub(crate) rate: f64,
-    /// Payload bytes, at least 8.
+    /// Payload size in bytes, at least 8.
     pub(crate) size: usize,
-    /// Of each topic.
+    /// Number of producers per topic or partition.
     pub(crate) producers: u32,
-    /// Keys that messages have in turn; 0 is none.
+    /// Number of distinct keys, used round-robin; 0 means that messages have no key.
     pub(crate) keys: u64,
     pub(crate) batching: Batching,
-    /// How long after its first message a batch is sent at the latest.
+    /// Maximum time between a batch's first message and the sending of the batch.
     pub(crate) batch_delay: Duration,
-    /// Of each producer.
+    /// Maximum number of messages per producer that are waiting for a receipt.
     pub(crate) max_outstanding: usize,
 }
 
-/// Publishes until a limit or a signal, then prints the summary.
+/// Publishes until a limit is reached or a stop signal arrives, then prints the summary.
 pub(crate) async fn produce(client: &Client, config: ProduceConfig) -> anyhow::Result<()> {
     let left = Arc::new(AtomicU64::new(config.limits.messages.unwrap_or(u64::MAX)));
     let create = |topic: String| async move { client.producer::<u64>(&topic, config.batching).await };
@@ -46,7 +43,7 @@ pub(crate) async fn produce(client: &Client, config: ProduceConfig) -> anyhow::R
     let recorders = Shared::pool();
     let mut workers = JoinSet::new();
     for (number, producer) in producers.into_iter().enumerate() {
-        // Producers take turns within one interval of the whole rate.
+        // The producers' schedules are staggered so that their messages are evenly spaced at the total rate.
         let pace = (config.rate > 0.0).then(|| {
             let turn_ns = (number as f64 * 1e9 / config.rate) as u64;
             Schedule::new(start_ns + turn_ns, config.rate / count)
@@ -70,7 +67,7 @@ pub(crate) async fn produce(client: &Client, config: ProduceConfig) -> anyhow::R
     report::print_summary(&config.target, "produce", &figures)
 }
 
-/// Bytes without much repetition, so that nothing on the way can be cheap by compressing them.
+/// Returns pseudo-random payload bytes, so that compression cannot make the benchmark cheaper.
 fn filler(size: usize) -> BytesMut {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     (0..size)
@@ -85,16 +82,16 @@ fn filler(size: usize) -> BytesMut {
 
 /// One producer with its share of the rate.
 struct Worker {
-    /// The token of a message is the time it was due.
+    /// The producer. Each message's token is its scheduled send time.
     producer: Producer<u64>,
-    /// None: flat-out.
+    /// The send schedule, or `None` to send as fast as possible.
     pace: Option<Schedule>,
-    /// Messages that may still be sent, shared by all workers.
+    /// Number of messages that remain to be sent, shared by all workers.
     left: Arc<AtomicU64>,
     template: BytesMut,
     keys: u64,
     recorder: Shared,
-    /// When the open batch must go; None while there is none.
+    /// Deadline for sending the open batch, or `None` if no batch is open.
     batch_due_ns: Option<u64>,
     batch_delay_ns: u64,
     max_outstanding: usize,
@@ -103,7 +100,7 @@ struct Worker {
 impl Worker {
     async fn run(mut self) -> anyhow::Result<()> {
         let timer = Timer::new()?;
-        while self.send_what_is_due()? {
+        while self.send_due_messages()? {
             while let Some(receipt) = self.producer.try_receipt() {
                 self.record(receipt?);
             }
@@ -124,10 +121,11 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends every message that is due and fits; false once the last one was sent.
-    fn send_what_is_due(&mut self) -> anyhow::Result<bool> {
+    /// Sends every due message that fits within the in-flight limit. Returns `false` once the total message
+    /// limit is reached.
+    fn send_due_messages(&mut self) -> anyhow::Result<bool> {
         let now_ns = unix_nanos();
-        while self.has_room() {
+        while self.has_capacity() {
             let due_ns = match &mut self.pace {
                 None => now_ns,
                 Some(pace) if pace.next_due_ns() > now_ns => break,
@@ -145,22 +143,24 @@ impl Worker {
                 self.batch_due_ns = Some(now_ns.saturating_add(self.batch_delay_ns));
             }
         }
-        // With no room left nothing more can join the batch: waiting longer would only stall.
-        if self.batch_due_ns.is_some_and(|due_ns| due_ns <= now_ns || !self.has_room()) {
+        // At the in-flight limit no further message can join the batch, so waiting for its deadline would
+        // only stall.
+        if self.batch_due_ns.is_some_and(|due_ns| due_ns <= now_ns || !self.has_capacity()) {
             self.producer.flush();
             self.batch_due_ns = None;
         }
         Ok(true)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.producer.outstanding() < self.max_outstanding
     }
 
-    /// When to look again though no receipt has come; None: only a receipt can change anything.
+    /// Returns the next time at which a message or batch is due, or `None` if the worker can only wait for a
+    /// receipt.
     fn next_wake_ns(&self) -> Option<u64> {
         let send_ns = match &self.pace {
-            Some(pace) if self.has_room() => Some(pace.next_due_ns()),
+            Some(pace) if self.has_capacity() => Some(pace.next_due_ns()),
             _ => None,
         };
         match (send_ns, self.batch_due_ns) {
@@ -180,7 +180,7 @@ impl Worker {
     }
 }
 
-/// Latency counts from when each message was due to now.
+/// Records the messages of a receipt, with latency measured from each message's scheduled send time.
 fn count(into: &mut Recorder, receipt: &Receipt<u64>, size: u64) {
     let now_ns = unix_nanos();
     for due_ns in &receipt.tokens {

@@ -1,7 +1,6 @@
-//! Gathers what the workers record, prints a line a second, and the summary at the end.
+//! Collects the measurements of the perf workers, and prints one line per second and a final summary.
 //!
-//! Called by: both sides of perf.
-//! Must never know: what the workers do.
+//! Producers and consumers share this module, so it does not depend on the kind of worker.
 
 use std::time::Duration;
 
@@ -16,8 +15,8 @@ use crate::standalone::StopSignals;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Lets `workers` run to their end, to the time limit, or to a signal, and gives the figures of what they recorded after
-/// the warm-up. The first worker's failure ends all of them.
+/// Runs `workers` until they finish, the time limit is reached or a stop signal arrives. Returns the results
+/// recorded after the warm-up. The first worker error aborts all workers.
 pub(super) async fn run(
     mut workers: JoinSet<anyhow::Result<()>>,
     recorders: &[Shared],
@@ -46,7 +45,7 @@ pub(super) async fn run(
                 None => running = false,
                 Some(outcome) => {
                     outcome??;
-                    // The rest may go on; only the last one ends the run.
+                    // The run continues until the last worker finishes.
                     running = !workers.is_empty();
                 }
             },
@@ -85,7 +84,7 @@ fn print_line(target: &Target, figures: &Figures, warm: bool) -> anyhow::Result<
     }
 }
 
-/// Prints the last word on a run.
+/// Prints the final summary of a run, as text or JSON.
 pub(super) fn print_summary(target: &Target, what: &str, figures: &Figures) -> anyhow::Result<()> {
     if target.json {
         let mut summary = serde_json::to_value(figures)?;

@@ -1,7 +1,6 @@
-//! What perf measures: counts, bytes and latency histograms, and how they are told.
+//! Records and formats perf's measurements: message counts, bytes and latency histograms.
 //!
-//! Called by: both sides of perf.
-//! Must never know: where latencies come from, or the clock.
+//! Callers pass in all latencies and durations; this module does not read a clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +9,13 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// Latencies above this are counted as this: one hour.
+/// Highest latency that the histogram tracks (one hour). Larger values are recorded as this value.
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
-/// Three significant digits: an error of 0.1 % for 0.5 MB a histogram.
+/// Significant digits of the latency histogram. Three digits give an error of 0.1 % and cost 0.5 MB per
+/// histogram.
 const DIGITS: u8 = 3;
 
-/// Counts of one span of time.
+/// The counters and latency histogram of one time interval.
 #[derive(Clone)]
 pub(super) struct Recorder {
     pub(super) messages: u64,
@@ -31,7 +31,7 @@ impl Recorder {
         Self { messages: 0, bytes: 0, errors: 0, latency_ns }
     }
 
-    /// Counts one message of `bytes` payload; `latency_ns` is None where the time it was sent is not known.
+    /// Records one message with a payload of `bytes`. `latency_ns` is `None` if its send time is unknown.
     pub(super) fn record(&mut self, bytes: u64, latency_ns: Option<u64>) {
         self.messages += 1;
         self.bytes += bytes;
@@ -40,7 +40,7 @@ impl Recorder {
         }
     }
 
-    /// Adds all of `other`.
+    /// Adds the counters and latencies of `other` to this recorder.
     pub(super) fn merge(&mut self, other: &Recorder) {
         self.messages += other.messages;
         self.bytes += other.bytes;
@@ -53,7 +53,7 @@ impl Recorder {
         self.latency_ns.reset();
     }
 
-    /// The figures of a span that took `span`.
+    /// Returns the rates and latency percentiles for an interval of length `span`.
     pub(super) fn figures(&self, span: Duration) -> Figures {
         let seconds = span.as_secs_f64().max(1e-9);
         let at = |quantile: f64| self.latency_ns.value_at_quantile(quantile) as f64 / 1e6;
@@ -76,10 +76,11 @@ impl Recorder {
     }
 }
 
-/// Workers share so many recorders: thousands of histograms would take gigabytes, and long to add up.
+/// Number of recorders that all workers share. One histogram per worker could take gigabytes and would be
+/// slow to merge.
 const RECORDERS: usize = 8;
 
-/// A recorder that workers fill while the reporter empties it; the lock is held for a batch at most.
+/// A recorder that workers fill and the reporter drains. The lock is held for at most one batch.
 #[derive(Clone)]
 pub(super) struct Shared(Arc<Mutex<Recorder>>);
 
@@ -88,17 +89,17 @@ impl Shared {
         Self(Arc::new(Mutex::new(Recorder::new())))
     }
 
-    /// For all workers, to be dealt out in turn.
+    /// Creates the recorders that are assigned to the workers round-robin.
     pub(super) fn pool() -> [Self; RECORDERS] {
         std::array::from_fn(|_| Self::new())
     }
 
-    /// Lets `work` record.
+    /// Calls `work` with the locked recorder.
     pub(super) fn with(&self, work: impl FnOnce(&mut Recorder)) {
         work(&mut self.0.lock());
     }
 
-    /// Moves what was recorded since the last call into `target`.
+    /// Moves everything recorded since the last call into `target`.
     pub(super) fn drain_into(&self, target: &mut Recorder) {
         self.with(|recorder| {
             target.merge(recorder);
@@ -107,7 +108,7 @@ impl Shared {
     }
 }
 
-/// Final figures; their JSON form is what scripts read.
+/// The results of a run or interval. Scripts depend on the JSON field names.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Figures {
     pub(super) messages: u64,
@@ -116,13 +117,13 @@ pub(super) struct Figures {
     pub(super) errors: u64,
     pub(super) seconds: f64,
     pub(super) messages_per_second: f64,
-    /// 10^6 payload bytes a second.
+    /// Payload throughput in units of 10^6 bytes per second.
     pub(super) megabytes_per_second: f64,
-    /// None if no latency was recorded.
+    /// Latency statistics, or `None` if no latency was recorded.
     pub(super) latency_ms: Option<LatencyMs>,
 }
 
-/// Latency in milliseconds.
+/// Mean, percentiles and maximum of the latency, in milliseconds.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct LatencyMs {
     pub(super) mean: f64,

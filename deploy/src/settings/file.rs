@@ -1,4 +1,4 @@
-//! The config file: TOML with a table for each role. Every refusal names the file and the line.
+//! Reads the TOML config file, which has one table per role. Every error names the file and the line.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use toml::de::DeTable;
 
 use super::ROLES;
 
-/// Empty when none was named.
+/// A parsed config file. The default value is empty and is used when no file is configured.
 #[derive(Default)]
 pub(crate) struct File {
     path: PathBuf,
@@ -17,9 +17,9 @@ pub(crate) struct File {
 }
 
 pub(super) struct Setting {
-    /// Of its flag.
+    /// The clap id of the flag that this setting corresponds to.
     pub(super) id: String,
-    /// As it would be typed behind the flag.
+    /// The value, in the form in which it would follow the flag on the command line.
     pub(super) value: String,
     pub(super) place: String,
 }
@@ -28,18 +28,21 @@ impl File {
     pub(crate) fn load(path: PathBuf) -> Result<File> {
         let name = format!("config file {}", path.display());
         let bytes = std::fs::read(&path)
-            .map_err(|error| anyhow!("{name}: {error}: name a readable TOML file with --config"))?;
-        let text = decode(&bytes)
-            .map_err(|line| anyhow!("{name}, line {line}: it is in another encoding; save it as UTF-8"))?;
+            .map_err(|error| anyhow!("{name}: {error}; set --config to a readable TOML file"))?;
+        let text = decode(&bytes).map_err(|line| {
+            anyhow!("{name}, line {line}: unsupported text encoding; save the file as UTF-8")
+        })?;
         let tables = text.parse().map_err(|error: toml::de::Error| {
             let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
-            let cure = "write TOML: a line such as [standalone], then name = \"text\" or name = 1";
-            anyhow!("{name}, line {line}: {}; {cure}", error.message())
+            let hint = "the file must be TOML: a table header such as [standalone], followed by lines such as \
+                 name = \"text\" or name = 1";
+            anyhow!("{name}, line {line}: {}; {hint}", error.message())
         })?;
         Ok(File { path, text, tables })
     }
 
-    /// The settings of one role, whose flags have the ids `known`. Tables of other roles may stand in the same file.
+    /// Returns the settings of one role, whose flags have the ids in `known`. The file may also contain
+    /// tables of other roles.
     pub(super) fn values(&self, role: &str, known: &[String]) -> Result<Vec<Setting>> {
         for (key, value) in &self.tables {
             if !ROLES.contains(&key.as_str()) && value.is_table() {
@@ -49,7 +52,7 @@ impl File {
             }
             if !value.is_table() && (key == role || !ROLES.contains(&key.as_str())) {
                 bail!(
-                    "{}: '{key}' stands outside a table; put a line [{role}] above it",
+                    "{}: '{key}' is outside a table; add the line [{role}] above it",
                     self.place(key, None)
                 );
             }
@@ -63,10 +66,10 @@ impl File {
                 let hint = did_you_mean(&name, names.iter().map(String::as_str));
                 bail!(
                     "{place}: unknown setting '{role}.{key}'; {}",
-                    hint.unwrap_or(format!("`magnetar {role} --help` has the names"))
+                    hint.unwrap_or(format!("`magnetar {role} --help` lists the settings"))
                 );
             }
-            let Some(value) = typed(value) else {
+            let Some(value) = as_flag_value(value) else {
                 bail!("{place}: '{role}.{key}' must be a string, a number, a bool or a list of them")
             };
             settings.extend((!value.is_empty()).then(|| Setting { id: key.replace('-', "_"), value, place }));
@@ -92,7 +95,8 @@ impl File {
     }
 }
 
-/// UTF-8, or UTF-16 as PowerShell writes it. An old code page cannot be told from another: the error is the line that shows it.
+/// Decodes UTF-8, or UTF-16 as PowerShell writes it. Legacy code pages cannot be detected reliably, so they
+/// are rejected; the error is the number of the first invalid line.
 fn decode(bytes: &[u8]) -> Result<String, usize> {
     let unit = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
@@ -112,15 +116,16 @@ fn line_at(text: &[u8], offset: usize) -> usize {
     text[..offset].split(|byte| *byte == b'\n').count()
 }
 
-/// Lists are joined with commas.
-pub(crate) fn typed(value: &toml::Value) -> Option<String> {
+/// Converts a TOML value to its command-line form, joining lists with commas. Returns `None` for tables and
+/// dates.
+pub(crate) fn as_flag_value(value: &toml::Value) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text.clone()),
         toml::Value::Integer(number) => Some(number.to_string()),
         toml::Value::Float(number) => Some(number.to_string()),
         toml::Value::Boolean(flag) => Some(flag.to_string()),
         toml::Value::Array(items) => {
-            items.iter().map(typed).collect::<Option<Vec<_>>>().map(|list| list.join(","))
+            items.iter().map(as_flag_value).collect::<Option<Vec<_>>>().map(|list| list.join(","))
         }
         toml::Value::Datetime(_) | toml::Value::Table(_) => None,
     }

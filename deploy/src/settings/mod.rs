@@ -1,10 +1,10 @@
-//! Layers below the flags: environment variables and a TOML file become the defaults of the flags they name.
+//! Applies environment variables and a TOML config file as the default values of command-line flags.
 //!
-//! Called by: the command line, once at start.
-//! Must never know: what a setting means; names derive from the flags, so a flag is declared in one place only.
+//! The command-line parser calls this once at startup. Setting names are derived from the flags, so each
+//! setting is declared only once and this module does not interpret any value.
 //!
-//! The flag `--broker-port` of role `standalone` is `MAGNETAR_STANDALONE_BROKER_PORT` in the environment and
-//! `broker-port` (or `broker_port`) in the file's table `[standalone]`.
+//! The flag `--broker-port` of `standalone` is `MAGNETAR_STANDALONE_BROKER_PORT` in the environment and
+//! `broker-port` (or `broker_port`) in the file's `[standalone]` table.
 
 mod file;
 
@@ -14,15 +14,15 @@ use std::path::PathBuf;
 use clap::builder::OsStr;
 use magnetar_common::text::similar;
 
-pub(crate) use file::{File, typed};
+pub(crate) use file::{File, as_flag_value};
 
-/// The subcommands that read environment and file.
+/// The server subcommands, which read settings from the environment and the config file.
 pub(crate) const ROLES: [&str; 3] = ["standalone", "broker", "bookie"];
 
-/// A command whose flags have the defaults that environment and file hold.
+/// A clap command whose flag defaults come from the environment and the config file.
 pub(crate) struct Layered {
     pub(crate) command: clap::Command,
-    /// Flag, and what it has its default from.
+    /// Pairs of a flag and the environment variable or config file line that supplied its default.
     origins: Vec<(String, String)>,
 }
 
@@ -31,7 +31,8 @@ impl Layered {
         Self { command, origins: Vec::new() }
     }
 
-    /// Where the value of a flag that was not typed comes from; `flag` as clap names it: `--port <PORT>`.
+    /// Returns the environment variable or config file line that supplied a flag's value, unless the flag was
+    /// on the command line. `flag` has clap's form, such as `--port <PORT>`.
     pub(crate) fn origin(&self, flag: &str, arguments: &[OsString]) -> Option<&str> {
         let flag = flag.split(' ').next().unwrap_or(flag);
         let (_, origin) = self.origins.iter().find(|(name, _)| name == flag)?;
@@ -39,7 +40,8 @@ impl Layered {
     }
 }
 
-/// Gives `command` the defaults that environment and file hold for the role in `arguments`. What is empty there is not set.
+/// Sets the flag defaults of the role named in `arguments` from the environment and the config file. Empty
+/// values count as unset.
 pub(crate) fn layered(
     command: clap::Command,
     arguments: &[OsString],
@@ -91,12 +93,12 @@ pub(crate) fn layered(
     outcome.map(|()| Layered { command, origins })
 }
 
-/// The environment variable of a flag: `MAGNETAR_<SECTION>_<KEY>`.
+/// Returns the name of a flag's environment variable: `MAGNETAR_<ROLE>_<FLAG>`.
 fn variable(role: &str, id: &str) -> String {
     format!("MAGNETAR_{role}_{id}").to_uppercase().replace('-', "_")
 }
 
-/// The value of `--flag value` or `--flag=value`; the last one wins, as in clap.
+/// Returns the value of `--flag value` or `--flag=value`. The last occurrence wins, as in clap.
 pub(crate) fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString> {
     let mut value = None;
     let mut words = arguments.iter();
@@ -111,13 +113,14 @@ pub(crate) fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString>
     value
 }
 
-/// Of these variables those that nothing reads although they look like settings of the command `word`, a line each. They stop
-/// nothing: surroundings have variables of their own.
+/// Returns a warning for each variable in `names` that resembles a setting of the command `word` but that no
+/// command reads. These are not errors, because the deployment environment may define such variables for
+/// other purposes.
 pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Vec<String> {
     let Some(command) = root.find_subcommand(word) else { return Vec::new() };
     let (own, all): (_, Vec<_>) = (variables(command), root.get_subcommands().flat_map(variables).collect());
     let prefix = variable(word, "");
-    // Kubernetes makes several for each service.
+    // Kubernetes defines several such variables for each Service.
     let is_of_service = |name: &str| {
         ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part))
             || std::env::var(name).is_ok_and(|value| value.starts_with("tcp://"))
@@ -126,13 +129,15 @@ pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Ve
         let known = own.iter().filter_map(|known| known.strip_prefix("MAGNETAR_"));
         let typed = name.strip_prefix("MAGNETAR_")?;
         let ending = format!("_{}", name.strip_prefix(&prefix).unwrap_or(typed));
-        let slip =
+        let typo =
             similar(typed, known.clone().filter(|known| known.len() <= typed.len() + 2)).first().copied();
-        let hint = match known.clone().find(|known| known.ends_with(&ending)).or(slip) {
+        let hint = match known.clone().find(|known| known.ends_with(&ending)).or(typo) {
             Some(near) => format!("did you mean MAGNETAR_{near}?"),
-            None => name.starts_with(&prefix).then(|| format!("`magnetar {word} --help` names them"))?,
+            None => {
+                name.starts_with(&prefix).then(|| format!("`magnetar {word} --help` lists the settings"))?
+            }
         };
-        Some(format!("{name} is no setting, and is passed over; {hint}"))
+        Some(format!("{name} is not a known setting and is ignored; {hint}"))
     };
     names.iter().filter(|name| !all.contains(name) && !is_of_service(name)).filter_map(line).collect()
 }

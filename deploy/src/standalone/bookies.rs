@@ -1,8 +1,7 @@
-//! The bookies of a standalone: started side by side, and after them those that have lost their folder, which are made anew
-//! from the others.
+//! Starts the bookies of a standalone concurrently, and then rebuilds any bookie whose directory was removed
+//! from the others' replicas.
 //!
-//! Called by: the start of standalone.
-//! Must never know: which entries are lost; that is `magnetar_ledger::replication`.
+//! `magnetar_ledger::replication` determines which entries must be copied.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,22 +18,25 @@ use tokio::task::JoinSet;
 use super::data_dir::DataDir;
 use crate::bookie::start;
 
-/// Requests and answers in flight in each bookie: they share one machine, and serve one broker.
+/// Limit on each bookie's in-flight request and response bytes. The bookies share one machine and serve only
+/// one broker.
 const IN_FLIGHT_BYTES: usize = 64 << 20;
-/// Read cache of each bookie: less than a bookie of its own takes, because several share the process.
+/// Size of each bookie's read cache. It is smaller than for a dedicated bookie, because several share the
+/// process.
 const READ_CACHE_BYTES: usize = 16 << 20;
 
-/// Of a bookie's id, before its number.
+/// Prefix of a standalone bookie's id; the bookie's number follows it.
 const ID_PREFIX: &str = "standalone-bookie-";
 
-/// How many bookies the directory has had. One whose folder is gone still has its cookie.
+/// Returns the number of bookies that this data directory has had. A bookie whose directory is missing is
+/// counted by its cookie.
 pub(super) async fn known(data_dir: &DataDir, metadata: &SharedMetadata) -> anyhow::Result<u32> {
     let cookies = metadata.children(layout::COOKIES).await?;
     let numbers = cookies.iter().filter_map(|id| id.strip_prefix(ID_PREFIX)?.parse::<u32>().ok());
     Ok(numbers.map(|number| number + 1).fold(data_dir.bookies(), u32::max))
 }
 
-/// Starts `count` bookies. When this returns they serve.
+/// Starts `count` bookies and returns once all are serving.
 pub(super) async fn start(
     count: u32,
     data_dir: &DataDir,
@@ -55,10 +57,10 @@ pub(super) async fn start(
             let emptied = |_: &BookieId| {
 let folder = folder.display();
 let otherwise = match count {
-1 => "begin anew with another --data-dir".to_owned(),
-_ => format!("remove {folder}, and the next start makes them anew from the other bookies"),
+1 => "start over with another --data-dir".to_owned(),
+_ => format!("remove {folder}, and the next start rebuilds it from the other bookies"),
 };
-format!("its folder {folder} is empty: mount its disk or bring back its data; if they are lost, {otherwise}")
+format!("its directory {folder} is empty; mount its disk or restore its data. If the data is lost, {otherwise}")
 };
 let started = start::start(config, &metadata, &env, &client, emptied).await;
             started.with_context(|| format!("bookie {number}"))
@@ -70,11 +72,11 @@ let started = start::start(config, &metadata, &env, &client, emptied).await;
     }
     for number in lost {
         readmission::allow(metadata, &id(number)?).await?;
-        let unheard = |id: &BookieId| format!("{id} may not come back");
-        let bookie = start::start(config(number, data_dir)?, metadata, env, &client, unheard).await;
+        let not_readmitted = |id: &BookieId| format!("bookie {id} has not been readmitted");
+        let bookie = start::start(config(number, data_dir)?, metadata, env, &client, not_readmitted).await;
         bookies.push(bookie.with_context(|| {
             format!(
-                "bookie {number} is to be made anew, because its folder {} is gone",
+                "cannot rebuild bookie {number}, whose directory {} is missing",
                 data_dir.bookie(number).display()
             )
         })?);
@@ -82,17 +84,18 @@ let started = start::start(config, &metadata, &env, &client, emptied).await;
     Ok(bookies)
 }
 
-/// Gives bookies what they lack, if an earlier start or this one has marked it. Ends when nothing is lacking.
-pub(super) async fn copy_what_lacks(client: Client) {
+/// Re-replicates the ledgers that this or an earlier start marked as under-replicated. Returns when none
+/// remain.
+pub(super) async fn restore_replicas(client: Client) {
     let copied = match id(0) {
         Ok(me) => replication::copy_marked(&client, me, &Settings::default()).await,
         Err(_) => return,
     };
     match copied {
         Ok(false) => {}
-        Ok(true) => tracing::info!("every bookie has its copies again"),
+        Ok(true) => tracing::info!("re-replication is complete; every bookie has all of its replicas"),
         Err(error) => {
-            tracing::warn!(%error, "whether bookies lack copies cannot be told; the next start looks again")
+            tracing::warn!(%error, "could not check for under-replicated ledgers; the check is repeated at the next start")
         }
     }
 }
@@ -103,19 +106,21 @@ fn config(number: u32, data_dir: &DataDir) -> anyhow::Result<Config> {
         bookie_id: Some(id(number)?),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
         read_cache_bytes: memory::fitting(READ_CACHE_BYTES),
-        // The least that a bookie takes.
+        // A bookie requires an in-flight limit of at least four frames.
         in_flight_bytes_max: memory::fitting(IN_FLIGHT_BYTES).max(4 * config.frame_bytes_max),
         ..config
     })
 }
 
-/// Cookies and ledgers name the id for ever, so it must not depend on the port of the day.
+/// Returns the id of bookie `number`. Cookies and ledger metadata store the id permanently, so it must not
+/// depend on a port.
 fn id(number: u32) -> anyhow::Result<BookieId> {
-    BookieId::new(&format!("{ID_PREFIX}{number}")).context("bookie id")
+    BookieId::new(&format!("{ID_PREFIX}{number}")).context("invalid bookie id")
 }
 
-/// The bookies that had data and whose folder is gone: by a user's hand, as a lost disk leaves an empty one. A start that was cut
-/// short while it made one anew has left an empty folder, and its word that the data are lost.
+/// Returns the numbers of the bookies to rebuild. A bookie qualifies if it has a cookie but the user removed
+/// its directory; an unmounted disk leaves an empty directory and does not count. A bookie also qualifies if
+/// an interrupted rebuild left its readmission record.
 async fn lost(count: u32, data_dir: &DataDir, metadata: &SharedMetadata) -> anyhow::Result<Vec<u32>> {
     let mut lost = Vec::new();
     for number in 0..count {
@@ -128,7 +133,8 @@ async fn lost(count: u32, data_dir: &DataDir, metadata: &SharedMetadata) -> anyh
     Ok(lost)
 }
 
-/// Refuses to begin anew where the others do not have everything: the user may still have the folders.
+/// Fails if the remaining bookies do not hold all data of the lost ones, because the user may still be able
+/// to restore the directories.
 async fn check_others(
     lost: &[u32],
     data_dir: &DataDir,
@@ -141,8 +147,8 @@ async fn check_others(
         lost.iter().map(|number| data_dir.bookie(*number).display().to_string()).collect();
     anyhow::ensure!(
         at_stake.is_nothing(),
-        "missing: {}; no other bookie has all that was there ({} ledgers): bring back what is gone, or begin anew \
-         with another --data-dir",
+        "missing: {}; the other bookies do not hold all of that data ({} ledgers are affected). Restore \
+         the missing directories, or start over with another --data-dir",
         folders.join(", "),
         at_stake.ledgers.len() as u64 + at_stake.unreadable
     );

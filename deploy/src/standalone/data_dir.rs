@@ -1,7 +1,8 @@
-//! The data directory: its layout, its format version, and the lock that keeps two processes out of it.
+//! Manages a standalone's data directory: its layout, its format version, and the lock that excludes a second
+//! process.
 //!
-//! Called by: the start of standalone, before anything else touches the directory.
-//! Must never know: what the parts keep in their sub-directories.
+//! The standalone opens the directory here before anything else uses it. This module does not read the
+//! contents of the subdirectories.
 //!
 //! ```text
 //! VERSION              format version of everything below, one decimal number
@@ -17,67 +18,72 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
 
-/// Version of the layout that this program writes. It reads this one and no newer one.
+/// Format version of the data directory that this release writes. Newer versions are rejected.
 const FORMAT_VERSION: u32 = 1;
 
 const VERSION_FILE: &str = "VERSION";
 const LOCK_FILE: &str = "LOCK";
 const METADATA_DIR: &str = "metadata";
-/// Written before VERSION takes its place.
+/// Temporary file that is written first and then renamed to VERSION.
 const UNFINISHED_VERSION_FILE: &str = "VERSION.new";
 
-/// What may be in a directory in which nothing has been stored: our own beginnings, and what a fresh disk has.
+/// Names allowed in a directory that holds no data yet: the files of an interrupted first start, and
+/// `lost+found` of a new file system.
 const EXPECTED: [&str; 5] = [VERSION_FILE, UNFINISHED_VERSION_FILE, LOCK_FILE, METADATA_DIR, "lost+found"];
 
-/// Why a data directory cannot be used. Each text is one line that says what to do.
+/// The reason why a data directory cannot be used. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataDirError {
-    /// We may not write in it.
-    #[error("data directory {}: no write permission: change its owner or choose another with --data-dir", .0.display())]
+    /// The process has no write permission for the directory.
+    #[error("data directory {}: no write permission; change its owner or choose another with --data-dir", .0.display())]
     NoPermission(PathBuf),
-    /// Another process holds its lock.
-    #[error("data directory {}: in use by another process: stop it or choose another with --data-dir", .0.display())]
+    /// Another process holds the directory's lock.
+    #[error("data directory {}: in use by another process; stop that process or choose another directory with \
+         --data-dir", .0.display())]
     InUse(PathBuf),
-    /// A later release wrote it.
+    /// A newer release wrote the directory.
     #[error(
-        "data directory {}: format version {found} is newer than {FORMAT_VERSION}, the newest this release reads: use the release that wrote it",
+        "data directory {}: format version {found} is newer than {FORMAT_VERSION}, the newest that this \
+         release reads; use the release that wrote it",
         path.display()
     )]
     Newer { path: PathBuf, found: u32 },
-    /// Its VERSION file is not a number, or is missing though there is data.
-    #[error("data directory {}: {reason}: restore it or choose another with --data-dir", path.display())]
+    /// The VERSION file is invalid, or is missing although the directory contains data.
+    #[error("data directory {}: {reason}; restore it or choose another with --data-dir", path.display())]
     Damaged { path: PathBuf, reason: String },
-    /// Somebody else's files are in it.
+    /// The directory contains unrelated files and no Magnetar data.
     #[error(
-        "data directory {}: holds files that are not magnetar's ({stranger}): choose an empty one or a new one with --data-dir",
+        "data directory {}: holds files that are not magnetar's ({foreign_file}); choose an empty or new \
+         directory with --data-dir",
         path.display()
     )]
-    NotOurs { path: PathBuf, stranger: String },
-    /// It was made with more bookies; leaving some out would leave out their entries.
-    #[error("data directory {}: has {found} bookies: start with --bookies {found} or more", path.display())]
+    NotOurs { path: PathBuf, foreign_file: String },
+    /// The directory has more bookies than requested. Omitting some would make their entries unavailable.
+    #[error("data directory {}: has {found} bookies; start with --bookies {found} or more", path.display())]
     MoreBookies { path: PathBuf, found: u32 },
-    /// Anything else the file system says.
-    #[error("data directory {}: {source}: choose another with --data-dir", path.display())]
+    /// Any other file system error.
+    #[error("data directory {}: {source}; choose another with --data-dir", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// A data directory of ours alone until this value is dropped.
+/// A data directory that this process has locked exclusively until the value is dropped.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
     bookies: u32,
-    /// Holds the flock; the kernel frees it with the file, also when the process is killed.
+    /// Holds the flock. The kernel releases it when the file is closed, even if the process is killed.
     _lock: File,
 }
 
 impl DataDir {
-    /// Makes the directory when missing, locks it and checks its version; `bookies` is how many the user asks for.
-    /// The VERSION file is durable before this returns, so no data can ever lie in a directory without it.
+    /// Creates the directory if needed, locks it and checks its version. `bookies` is the number that the
+    /// user requested. The VERSION file is durable before this returns, so the directory never holds data
+    /// without it.
     pub(crate) fn open(path: &Path, bookies: Option<u32>) -> Result<Self, DataDirError> {
         make(path).map_err(|source| io_error(path, source))?;
-        // Before the first file of ours.
-        if let Some(stranger) = stranger(path).map_err(|source| io_error(path, source))? {
-            return Err(DataDirError::NotOurs { path: path.to_owned(), stranger });
+        // This check must precede the creation of any file, so that a wrong directory is left untouched.
+        if let Some(foreign_file) = foreign_file(path).map_err(|source| io_error(path, source))? {
+            return Err(DataDirError::NotOurs { path: path.to_owned(), foreign_file });
         }
         let lock = lock_file(path).map_err(|source| io_error(path, source))?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -94,33 +100,34 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), bookies: found, _lock: lock })
     }
 
-    /// How many bookies it had when it was opened, by their folders.
+    /// Returns the number of bookies that the directory had when it was opened, according to its `bookie-N`
+    /// subdirectories.
     pub(crate) fn bookies(&self) -> u32 {
         self.bookies
     }
 
-    /// Where the embedded metadata store lives.
+    /// Returns the directory of the embedded metadata store.
     pub(crate) fn metadata(&self) -> PathBuf {
         self.path.join(METADATA_DIR)
     }
 
-    /// Where bookie `number` keeps its journal.
+    /// Returns the journal directory of bookie `number`.
     pub(crate) fn journal(&self, number: u32) -> PathBuf {
         self.bookie(number).join("journal")
     }
 
-    /// Where bookie `number` keeps its ledgers.
+    /// Returns the ledger directory of bookie `number`.
     pub(crate) fn ledgers(&self, number: u32) -> PathBuf {
         self.bookie(number).join("ledgers")
     }
 
-    /// Whether there is anything by the name of bookie `number`'s folder, also one that cannot be used.
+    /// Returns whether anything exists at the path of bookie `number`'s directory, even if it is unusable.
     pub(crate) fn has_bookie(&self, number: u32) -> bool {
         fs::symlink_metadata(self.bookie(number))
             .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |_| true)
     }
 
-    /// Everything of bookie `number`.
+    /// Returns the directory that contains all files of bookie `number`.
     pub(crate) fn bookie(&self, number: u32) -> PathBuf {
         self.path.join(format!("bookie-{number}"))
     }
@@ -143,13 +150,14 @@ fn io_error(path: &Path, source: io::Error) -> DataDirError {
     }
 }
 
-/// A file that keeps the directory from being ours: one that we did not make, where nothing of ours has been stored yet. Beside
-/// our data others are free to keep theirs, and hidden files are everywhere: a new home has some.
-fn stranger(path: &Path) -> io::Result<Option<String>> {
+/// Returns the name of an unrelated file in a directory that holds no Magnetar data yet. Unrelated files are
+/// allowed next to existing data. Hidden files are always allowed, because even a new home directory has
+/// some.
+fn foreign_file(path: &Path) -> io::Result<Option<String>> {
     let version =
         fs::read_to_string(path.join(VERSION_FILE)).ok().and_then(|text| text.trim().parse::<u32>().ok());
     let is_ours = match version {
-        // Whatever a later release keeps there.
+        // A newer release may use any file names.
         Some(version) if version > FORMAT_VERSION => true,
         Some(_) => path.join(METADATA_DIR).exists() || bookies_in(path)? > 0,
         None => bookies_in(path)? > 0,
@@ -167,7 +175,8 @@ fn stranger(path: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Accepts our version, writes it into a directory without data, refuses every other state.
+/// Accepts the current format version, writes it into a directory without data, and rejects every other
+/// state.
 fn check_version(path: &Path) -> Result<(), DataDirError> {
     let damaged = |reason: String| DataDirError::Damaged { path: path.to_owned(), reason };
     match fs::read_to_string(path.join(VERSION_FILE)) {
@@ -191,7 +200,8 @@ fn check_version(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Write, sync, rename, sync the directory: after a crash the file is whole or absent.
+/// Writes the VERSION file atomically (write, sync, rename, sync the directory), so that after a crash it is
+/// either complete or absent.
 fn write_version(path: &Path) -> io::Result<()> {
     let unfinished = path.join(UNFINISHED_VERSION_FILE);
     let mut file = File::create(&unfinished)?;
@@ -201,7 +211,7 @@ fn write_version(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// One more than the highest N of the `bookie-N` directories, 0 without any.
+/// Returns one more than the highest N of the `bookie-N` directories, or 0 if there are none.
 fn bookies_in(path: &Path) -> io::Result<u32> {
     let mut bookies = 0;
     for item in fs::read_dir(path)? {
@@ -261,18 +271,18 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_somebody_elses_files_is_refused_and_left_alone() {
+    fn a_directory_with_foreign_files_is_refused_and_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("thesis.tex"), "x").unwrap();
         assert!(refused(dir.path()).contains("not magnetar's (thesis.tex)"));
-        // So has many a project.
+        // Many unrelated projects also have a VERSION file.
         fs::write(dir.path().join("VERSION"), "1.2.3").unwrap();
         assert!(refused(dir.path()).contains("not magnetar's (thesis.tex)"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 
     #[test]
-    fn a_fresh_disk_is_taken_and_what_is_put_beside_our_data_later_is_nobodys_business() {
+    fn a_fresh_disk_is_accepted_and_later_foreign_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("lost+found")).unwrap();
         fs::write(dir.path().join(".bashrc"), "x").unwrap();
@@ -297,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_permission_is_told_apart() {
+    fn missing_permission_has_its_own_error() {
         for kind in [io::ErrorKind::PermissionDenied, io::ErrorKind::ReadOnlyFilesystem] {
             let error = io_error(Path::new("/x"), io::Error::from(kind));
             assert!(error.to_string().contains("/x: no write permission"));

@@ -1,7 +1,8 @@
-//! The whole system in one process: embedded metadata, bookies and a broker, meeting on pipes in memory.
+//! Runs the whole system in one process: an embedded metadata store, bookies and a broker, connected by
+//! in-memory pipes.
 //!
-//! Called by: `magnetar standalone`.
-//! Must never know: how any part works; it starts them in order, waits, and stops them in the opposite order.
+//! `magnetar standalone` calls this module. It starts the components in order, waits, and stops them in
+//! reverse order, without depending on their internals.
 
 mod bookies;
 mod data_dir;
@@ -26,22 +27,23 @@ use tokio::task::{JoinHandle, JoinSet};
 use self::data_dir::DataDir;
 pub(crate) use self::signals::StopSignals;
 
-/// What each half of the shutdown may take; together below the five seconds that are promised. The broker bounds its own
-/// steps, at 3.5 s in all.
+/// Timeout for the broker's shutdown, whose own steps are limited to 3.5 s in total. Together with
+/// `BOOKIES_STOP_MAX` it stays below the documented shutdown time of five seconds.
 const BROKER_STOP_MAX: Duration = Duration::from_millis(3_600);
 const BOOKIES_STOP_MAX: Duration = Duration::from_millis(1_200);
 
-/// Copies of an entry, if there are that many bookies.
+/// Number of replicas of each entry, if at least that many bookies run.
 const WRITE_QUORUM: u32 = 3;
 
-/// What a user may set.
+/// The user-configurable settings of a standalone.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) data_dir: PathBuf,
     pub(crate) bind: IpAddr,
     pub(crate) broker_port: u16,
     pub(crate) http_port: u16,
-    /// `None`: as many as the directory has, and one for a new one.
+    /// Number of bookies. `None` means the number that the data directory already has, or one for a new
+    /// directory.
     pub(crate) bookies: Option<u32>,
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
@@ -50,38 +52,43 @@ pub(crate) struct Config {
     pub(crate) auth: Option<AuthConfig>,
 }
 
-/// A running system.
+/// A running standalone: metadata store, bookies and broker.
 pub(crate) struct Standalone {
     broker: Broker,
     bookies: Vec<Bookie>,
-    /// Of which `metadata` is the general face.
+    /// The embedded store. `metadata` is the same store behind the generic interface.
     store: EmbeddedStore,
     metadata: SharedMetadata,
     ready_line: String,
-    /// Gives bookies what they lack; what it does not come to is left to the next start.
+    /// The task that re-replicates ledgers to rebuilt bookies. Unfinished work resumes at the next start.
     copying: JoinHandle<()>,
-    /// Held until the end: the directory is ours.
+    /// Holds the lock on the data directory until shutdown is complete.
     data_dir: DataDir,
 }
 
 impl Standalone {
-    /// Starts metadata, then the bookies side by side, then the broker. When this returns clients are served. After an
-    /// error the process should end; what had started is in the state of a crash, which every start can cope with.
+    /// Starts the metadata store, then the bookies concurrently, then the broker. Clients can connect once
+    /// this returns. After an error the process should exit; the next start recovers the started components
+    /// as after a crash.
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let data_dir = DataDir::open(&config.data_dir, config.bookies)?;
         let env = Environment::system();
-        // Loopback would cost system calls for each message, and every user of this machine could read the ledgers.
-        let of_bookies = Environment { network: Arc::new(PrivateNetwork::default()), ..env.clone() };
-        let store = EmbeddedStore::open(&data_dir.metadata()).context("metadata store")?;
+        // Loopback sockets would cost system calls for each message and would let every local user read the
+        // ledgers.
+        let bookie_env = Environment { network: Arc::new(PrivateNetwork::default()), ..env.clone() };
+        let store =
+            EmbeddedStore::open(&data_dir.metadata()).context("cannot open the embedded metadata store")?;
         let metadata: SharedMetadata = Arc::new(store.clone());
         let count = match config.bookies {
             Some(count) => count,
             None => bookies::known(&data_dir, &metadata).await?.max(1),
         };
-        let bookies = bookies::start(count, &data_dir, &metadata, &of_bookies).await?;
+        let bookies = bookies::start(count, &data_dir, &metadata, &bookie_env).await?;
 
-        // Nobody else has this metadata, so the name that the first start gave it is right.
-        let cluster = cluster_name(&metadata, &config.cluster).await.context("the cluster's name")?;
+        // No other process shares this metadata, so the cluster name stored at the first start takes
+        // precedence.
+        let cluster =
+            cluster_name(&metadata, &config.cluster).await.context("cannot read the cluster name")?;
         let write_quorum = count.min(WRITE_QUORUM);
         let broker_config = BrokerConfig {
             cluster,
@@ -98,22 +105,24 @@ impl Standalone {
             ..BrokerConfig::default()
         };
         let client_config = magnetar_ledger::ClientConfig::default();
-        let ledgers = magnetar_ledger::Client::new(metadata.clone(), of_bookies, client_config)
+        let ledgers = magnetar_ledger::Client::new(metadata.clone(), bookie_env, client_config)
             .await
-            .context("ledger client")?;
-        let copying = tokio::spawn(bookies::copy_what_lacks(ledgers.clone()));
-        let broker = Broker::start(broker_config, metadata.clone(), ledgers, env).await.context("broker")?;
+            .context("cannot start the ledger client")?;
+        let copying = tokio::spawn(bookies::restore_replicas(ledgers.clone()));
+        let broker = Broker::start(broker_config, metadata.clone(), ledgers, env)
+            .await
+            .context("cannot start the broker")?;
         let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
         Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir })
     }
 
-    /// The line that tells scripts where to connect.
+    /// Returns the ready line, from which scripts read the addresses to connect to.
     pub(crate) fn ready_line(&self) -> &str {
         &self.ready_line
     }
 
-    /// Serves until SIGTERM or SIGINT, then stops in order. A bookie that can no longer make entries durable ends the
-    /// process with an error: its restart replays the journal.
+    /// Serves until a stop signal arrives, then shuts down gracefully. Returns an error if a bookie becomes
+    /// unable to store entries durably; the next start replays its journal.
     pub(crate) async fn serve(self, mut signals: StopSignals) -> anyhow::Result<()> {
         let failure = tokio::select! {
             () = signals.received() => None,
@@ -121,19 +130,21 @@ impl Standalone {
             lost = self.store.lost() => anyhow::bail!("{lost}"),
         };
         if let Some((bookie, error)) = failure {
-            anyhow::bail!("bookie {bookie}: {error}: check its disk, then start again");
+            anyhow::bail!("bookie {bookie}: {error}; check its disk, then restart");
         }
-        signals.end_at_the_next();
+        signals.exit_on_second_signal();
         tracing::info!("stopping");
         self.stop().await
     }
 
-    /// Drains the broker, then the bookies, then metadata.
+    /// Shuts down the broker, then the bookies, then the metadata store.
     async fn stop(self) -> anyhow::Result<()> {
         let Self { broker, bookies, store, metadata, ready_line: _, copying, data_dir } = self;
         copying.abort();
         if tokio::time::timeout(BROKER_STOP_MAX, broker.shutdown()).await.is_err() {
-            tracing::warn!("the broker did not drain in time; its topics will recover at the next start");
+            tracing::warn!(
+                "the broker did not shut down in time; its topics will be recovered at the next start"
+            );
         }
         let mut stopping = bookies.into_iter().map(Bookie::shutdown).collect::<JoinSet<_>>();
         let stop_all = async {
@@ -141,9 +152,13 @@ impl Standalone {
                 match stopped {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
-                        tracing::warn!(%error, "a bookie will replay its journal at the next start")
+                        tracing::warn!(%error, "a bookie did not shut down cleanly; it will replay its journal at the next \
+                             start")
                     }
-                    Err(error) => tracing::error!(%error, "the shutdown of a bookie was cut short"),
+                    Err(error) => {
+                        tracing::error!(%error, "the shutdown task of a bookie failed; the bookie will replay its journal at the \
+                         next start")
+                    }
                 }
             }
         };
@@ -158,7 +173,7 @@ impl Standalone {
     }
 }
 
-/// The first bookie that failed for good, and why. Cancel-safe.
+/// Waits until a bookie fails permanently, and returns its id and the error. Cancel-safe.
 async fn first_failure(bookies: &[Bookie]) -> (String, FatalError) {
     let mut failures = bookies.iter().map(|bookie| (bookie, Box::pin(bookie.failed()))).collect::<Vec<_>>();
     std::future::poll_fn(|context| {

@@ -1,7 +1,6 @@
-//! The signals that end a process in an orderly way.
+//! Handles the signals that request a graceful shutdown.
 //!
-//! Called by: every command that runs until it is told to stop.
-//! Must never know: what stopping means.
+//! Every long-running command uses this module and decides for itself how to stop.
 
 use std::io;
 use std::time::Duration;
@@ -10,31 +9,34 @@ use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::telemetry;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals of the same moment are one wish: `timeout` sends SIGTERM to the process and then to its group, and a terminal's Ctrl-C
-/// comes once from the kernel and once from the parent that passes it on. One that comes later is from an operator who does not want to wait.
-const SAME_MOMENT: Duration = Duration::from_secs(2);
+/// Period after the first stop signal in which further signals count as duplicates. `timeout` sends SIGTERM
+/// to the process and then to its group, and Ctrl-C can arrive from both the kernel and a forwarding parent.
+/// A later signal means that the operator wants an immediate exit.
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(2);
 
-/// SIGTERM, SIGINT and SIGHUP, which from the creation of this value on no longer kill the process by themselves.
+/// Listeners for SIGTERM, SIGINT and SIGHUP. Once they are installed, these signals do not kill the process
+/// directly.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// The terminal is gone. `None`: the parent, such as `nohup`, wants it to go on then.
+    /// The SIGHUP listener, or `None` if the parent process (such as `nohup`) set that signal to be ignored.
     hangup: Option<Signal>,
 }
 
 impl StopSignals {
-    /// Takes the signals over. Do it before telling anybody that the process is ready: who sees that may send one at once.
+    /// Installs the signal handlers. Call this before printing the ready line, because a reader of that line
+    /// may send a signal immediately.
     pub(crate) fn install() -> io::Result<Self> {
         let hangup = match is_ignored(SignalKind::hangup()) {
             true => None,
             false => Some(signal(SignalKind::hangup())?),
         };
-        outlive_quit()?;
+        ignore_sigquit()?;
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         Ok(Self { terminate, interrupt, hangup })
     }
 
-    /// Resolves at the next signal; one that came before counts. Cancel-safe.
+    /// Waits for the next stop signal, or returns at once if one is already pending. Cancel-safe.
     pub(crate) async fn received(&mut self) {
         let hangup = async {
             match &mut self.hangup {
@@ -49,11 +51,11 @@ impl StopSignals {
         }
     }
 
-    /// From now on a signal, sent by an operator who does not want to wait, ends the process at once. Those that come within the
-    /// same moment as the first do not.
-    pub(crate) fn end_at_the_next(mut self) {
+    /// Makes a second stop signal exit the process immediately. Signals that arrive within `DUPLICATE_SIGNAL_WINDOW` of
+    /// the first are ignored as duplicates.
+    pub(crate) fn exit_on_second_signal(mut self) {
         tokio::spawn(async move {
-            let mut moment = SystemClock::default().sleep(SAME_MOMENT);
+            let mut moment = SystemClock::default().sleep(DUPLICATE_SIGNAL_WINDOW);
             loop {
                 tokio::select! {
                     biased;
@@ -62,25 +64,29 @@ impl StopSignals {
                 }
             }
             self.received().await;
-            telemetry::say("magnetar: stopped by a second signal before everything was flushed");
+            telemetry::say("magnetar: received a second signal; exiting before everything is flushed");
             telemetry::flush();
             std::process::exit(1);
         });
     }
 }
 
-/// A JVM answers SIGQUIT with its threads' stacks and goes on, and operators of brokers are used to that: it must not end one.
-fn outlive_quit() -> io::Result<()> {
+/// Logs and ignores SIGQUIT. A JVM responds to it with a thread dump and keeps running, so operators of Java
+/// brokers do not expect it to stop the process.
+fn ignore_sigquit() -> io::Result<()> {
     let mut quit = signal(SignalKind::quit())?;
     tokio::spawn(async move {
         while quit.recv().await.is_some() {
-            tracing::info!("SIGQUIT ends nothing here: SIGTERM stops in order, SIGABRT leaves a core");
+            tracing::info!(
+                "SIGQUIT is ignored; send SIGTERM for a graceful shutdown or SIGABRT for a core dump"
+            );
         }
     });
     Ok(())
 }
 
-/// Whether the process was started with the signal ignored. Where the kernel does not tell it was not.
+/// Returns whether the process was started with the signal ignored. Returns `false` if `/proc` does not
+/// provide that information.
 fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -1,4 +1,4 @@
-//! `admin bookies …`
+//! Defines the `admin bookies` commands.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -6,28 +6,34 @@ use serde_json::{Value, json};
 use crate::admin::verb::{Arg, Values, Verb, delete, get, option, post};
 
 const BOOKIE: Arg =
-    option("bookie", Some('b'), "The bookie's id, as `bookies list-bookies` names it").required();
+    option("bookie", Some('b'), "Id of the bookie, as shown by `bookies list-bookies`").required();
 
-fn place(values: &Values) -> Result<Option<Value>> {
+fn rack_info(values: &Values) -> Result<Option<Value>> {
     Ok(Some(json!({"rack": values.get("rack")?, "hostname": values.find("hostname")})))
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list-bookies", "/bookies/all", &[], "All bookies, running or not"),
-    get("racks-placement", "/bookies/racks-info", &[], "Racks and groups of bookies"),
-    get("get-bookie-rack", "/bookies/racks-info/{bookie}", &[BOOKIE], "Where a bookie stands"),
+    get("list-bookies", "/bookies/all", &[], "List all bookies, including stopped ones"),
+    get("racks-placement", "/bookies/racks-info", &[], "Show the rack and group of each bookie"),
+    get("get-bookie-rack", "/bookies/racks-info/{bookie}", &[BOOKIE], "Show the rack of a bookie"),
     post(
         "set-bookie-rack",
         "/bookies/racks-info/{bookie}",
         &[
             BOOKIE,
-            option("rack", Some('r'), "Its rack, as in /region/rack").required(),
-            option("group", Some('g'), "Its group; namespaces can be bound to groups").required(),
-            option("hostname", None, "Its host"),
+            option("rack", Some('r'), "Rack of the bookie, e.g. /region/rack").required(),
+            option("group", Some('g'), "Group of the bookie; a namespace can be restricted to a group")
+                .required(),
+            option("hostname", None, "Host name of the bookie"),
         ],
-        "Tell where a bookie stands",
+        "Set the rack and group of a bookie",
     )
     .query(&[("group", "group")])
-    .body(place),
-    delete("delete-bookie-rack", "/bookies/racks-info/{bookie}", &[BOOKIE], "Forget where a bookie stands"),
+    .body(rack_info),
+    delete(
+        "delete-bookie-rack",
+        "/bookies/racks-info/{bookie}",
+        &[BOOKIE],
+        "Remove the rack and group of a bookie",
+    ),
 ];

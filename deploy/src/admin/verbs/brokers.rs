@@ -1,44 +1,74 @@
-//! `admin brokers …`
+//! Defines the `admin brokers` commands.
 
-use crate::admin::verb::{Arg, Verb, delete, get, option, post, word};
+use crate::admin::verb::{Arg, Verb, delete, get, option, positional, post};
 
 const CONFIG: Arg = option("config", Some('c'), "Name of the setting, as in Pulsar's broker.conf").required();
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list", "/brokers/{cluster}", &[word("cluster", "Name of the cluster")], "Brokers that serve now"),
-    get("leader-broker", "/brokers/leaderBroker", &[], "The broker that balances the load"),
+    get(
+        "list",
+        "/brokers/{cluster}",
+        &[positional("cluster", "Name of the cluster")],
+        "List the active brokers",
+    ),
+    get("leader-broker", "/brokers/leaderBroker", &[], "Show the leader broker, which balances the load"),
     get(
         "namespaces",
         "/brokers/{cluster}/{url}/ownedNamespaces",
         &[
-            word("cluster", "Name of the cluster"),
-            option("url", None, "The broker, as `brokers list` names it").required(),
+            positional("cluster", "Name of the cluster"),
+            option("url", None, "Id of the broker, as shown by `brokers list`").required(),
         ],
-        "Bundles that a broker serves",
+        "List the bundles that a broker owns",
     ),
-    get("healthcheck", "/brokers/health", &[], "Whether this broker reaches its metadata"),
-    get("top", "/broker-stats/top", &[], "Topics that wait for a rate, then the busiest, of all brokers"),
-    get("version", "/brokers/version", &[], "Version of this broker"),
-    get("get-internal-config", "/brokers/internal-configuration", &[], "Where this broker's metadata is"),
+    get(
+        "healthcheck",
+        "/brokers/health",
+        &[],
+        "Check that this broker can store a test message and read it back",
+    ),
+    get(
+        "top",
+        "/broker-stats/top",
+        &[],
+        "List the throttled topics, followed by the busiest topics, of all brokers",
+    ),
+    get("version", "/brokers/version", &[], "Show the version of this broker"),
+    get(
+        "get-internal-config",
+        "/brokers/internal-configuration",
+        &[],
+        "Show the address of this broker's metadata store",
+    ),
     get(
         "list-dynamic-config",
         "/brokers/configuration",
         &[],
-        "Settings that can be changed while brokers run",
+        "List the settings that can be changed at run time",
     ),
-    get("get-all-dynamic-config", "/brokers/configuration/values", &[], "Those that were changed"),
+    get(
+        "get-all-dynamic-config",
+        "/brokers/configuration/values",
+        &[],
+        "Show the dynamic settings that have been changed, with their values",
+    ),
     post(
         "update-dynamic-config",
         "/brokers/configuration/{config}/{value}",
-        &[CONFIG, option("value", Some('v'), "Its value").required()],
-        "Change a setting of all brokers",
+        &[CONFIG, option("value", Some('v'), "New value of the setting").required()],
+        "Change a dynamic setting on all brokers",
     ),
     delete(
         "delete-dynamic-config",
         "/brokers/configuration/{config}",
         &[CONFIG],
-        "Give a setting its default back",
+        "Reset a dynamic setting to its default",
     ),
-    post("shutdown", "/brokers/shutdown", &[], "End this broker, after it has handed its bundles over"),
-    get("get-runtime-config", "/brokers/configuration/runtime", &[], "Configuration this broker runs with"),
+    post("shutdown", "/brokers/shutdown", &[], "Hand over this broker's bundles and shut it down"),
+    get(
+        "get-runtime-config",
+        "/brokers/configuration/runtime",
+        &[],
+        "Show the configuration that this broker is running with",
+    ),
 ];

@@ -1,10 +1,6 @@
-//! `admin bundles …`
+//! Defines the `admin bundles` commands.
 
 use crate::admin::verb::{Verb, get};
 
-pub(super) const VERBS: &[Verb] = &[get(
-    "list",
-    "/bundles",
-    &[],
-    "Every bundle that is served now, with its broker (a path of magnetar's own)",
-)];
+pub(super) const VERBS: &[Verb] =
+    &[get("list", "/bundles", &[], "List every owned bundle and its broker (a Magnetar extension)")];

@@ -1,4 +1,5 @@
-//! `admin namespaces …` and `admin topics …` about dead letters: verbs of our own.
+//! Defines the dead-letter commands of `admin namespaces` and `admin topics`, which pulsar-admin does not
+//! have.
 
 use anyhow::Result;
 use magnetar_broker::browse::Id;
@@ -7,17 +8,21 @@ use serde_json::{Value, json};
 use super::{NAMESPACE, TOPIC};
 use crate::admin::verb::{Arg, Values, Verb, delete, get, option, post};
 
-const MAX: Arg =
-    option("max-redeliver-count", Some('c'), "How often a message is delivered again before it is put aside")
-        .required();
+const MAX: Arg = option(
+    "max-redeliver-count",
+    Some('c'),
+    "Number of redeliveries after which a message is moved to the dead-letter topic",
+)
+.required();
 const TARGET: Arg =
-    option("dead-letter-topic", Some('d'), "Where it goes; default is {topic}-{subscription}-DLQ");
-const ONE: Arg = option("subscription", Some('s'), "Only for this subscription");
+    option("dead-letter-topic", Some('d'), "Dead-letter topic [default: {topic}-{subscription}-DLQ]");
+const OPTIONAL_SUBSCRIPTION: Arg =
+    option("subscription", Some('s'), "Use the policy of this subscription instead of the whole topic's");
 const SUBSCRIPTION: Arg = option("subscription", Some('s'), "Name of the subscription").required();
 
-const OF_NAMESPACE: &str = "/namespaces/{namespace}/deadLetterPolicy";
-const OF_TOPIC: &str = "/{topic}/deadLetterPolicy";
-const OF_SUBSCRIPTION: &str = "/{topic}/subscription/{subscription}/deadLetterPolicy";
+const NAMESPACE_PATH: &str = "/namespaces/{namespace}/deadLetterPolicy";
+const TOPIC_PATH: &str = "/{topic}/deadLetterPolicy";
+const SUBSCRIPTION_PATH: &str = "/{topic}/subscription/{subscription}/deadLetterPolicy";
 
 fn policy(values: &Values) -> Result<Option<Value>> {
     let mut policy = json!({ "maxRedeliverCount": values.count("max-redeliver-count")? });
@@ -33,31 +38,40 @@ fn chosen(values: &Values) -> Result<Option<Value>> {
     Ok((!messages.is_empty()).then(|| json!({ "messages": messages })))
 }
 
-const SET: &str = "Let the broker put messages aside that are given back too often";
-const SHOW: &str = "When messages are put aside, and where";
-const REMOVE: &str = "Deliver messages as often as they are given back";
+const SET: &str = "Make the broker move messages that are redelivered too often to a dead-letter topic";
+const SHOW: &str = "Show the redelivery limit and the dead-letter topic";
+const REMOVE: &str =
+    "Remove the dead-letter policy at this level; without any policy, redeliveries are unlimited";
 
-pub(super) const OF_NAMESPACES: &[Verb] = &[
-    post("set-dead-letter-policy", OF_NAMESPACE, &[NAMESPACE, MAX, TARGET], SET).body(policy),
-    get("get-dead-letter-policy", OF_NAMESPACE, &[NAMESPACE], SHOW),
-    delete("remove-dead-letter-policy", OF_NAMESPACE, &[NAMESPACE], REMOVE),
+pub(super) const NAMESPACE_VERBS: &[Verb] = &[
+    post("set-dead-letter-policy", NAMESPACE_PATH, &[NAMESPACE, MAX, TARGET], SET).body(policy),
+    get("get-dead-letter-policy", NAMESPACE_PATH, &[NAMESPACE], SHOW),
+    delete("remove-dead-letter-policy", NAMESPACE_PATH, &[NAMESPACE], REMOVE),
 ];
 
-pub(super) const OF_TOPICS: &[Verb] = &[
-    post("set-dead-letter-policy", OF_TOPIC, &[TOPIC, ONE, MAX, TARGET], SET)
-        .or("subscription", OF_SUBSCRIPTION)
+pub(super) const TOPIC_VERBS: &[Verb] = &[
+    post("set-dead-letter-policy", TOPIC_PATH, &[TOPIC, OPTIONAL_SUBSCRIPTION, MAX, TARGET], SET)
+        .or("subscription", SUBSCRIPTION_PATH)
         .body(policy),
-    get("get-dead-letter-policy", OF_TOPIC, &[TOPIC, ONE], SHOW).or("subscription", OF_SUBSCRIPTION),
-    delete("remove-dead-letter-policy", OF_TOPIC, &[TOPIC, ONE], REMOVE).or("subscription", OF_SUBSCRIPTION),
+    get("get-dead-letter-policy", TOPIC_PATH, &[TOPIC, OPTIONAL_SUBSCRIPTION], SHOW)
+        .or("subscription", SUBSCRIPTION_PATH),
+    delete("remove-dead-letter-policy", TOPIC_PATH, &[TOPIC, OPTIONAL_SUBSCRIPTION], REMOVE)
+        .or("subscription", SUBSCRIPTION_PATH),
     post(
         "replay-dead-letters",
         "/{topic}/subscription/{subscription}/replayDeadLetters",
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("messageId", Some('m'), "Only these, as `client browse` names them").many(),
+            option(
+                "messageId",
+                Some('m'),
+                "Replay only the messages with these ids, as shown by `client browse`, comma-separated \
+                 [default: the whole backlog]",
+            )
+            .many(),
         ],
-        "Move what a subscription of a dead-letter topic holds back to where it came from",
+        "Move the backlog of a dead-letter topic's subscription back to the original topics",
     )
     .body(chosen),
 ];

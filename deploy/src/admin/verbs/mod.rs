@@ -1,4 +1,5 @@
-//! The table: a file for each noun, a row for each verb, under the names that pulsar-admin has for them.
+//! Lists all admin commands, with one file per command group (noun) and one entry per command (verb). Names
+//! follow pulsar-admin.
 
 mod bookies;
 mod brokers;
@@ -15,50 +16,58 @@ mod subscriptions;
 mod tenants;
 mod topics;
 
-use super::verb::{Arg, Verb, word};
+use super::verb::{Arg, Verb, positional};
 
-/// Noun, what it is about, its verbs.
+/// A command group: its name, its help text and its commands.
 pub(in crate::admin) type Noun = (&'static str, &'static str, &'static [&'static [Verb]]);
 
-/// Every noun.
+/// All command groups of `magnetar admin`.
 pub(in crate::admin) const NOUNS: &[Noun] = &[
-    ("brokers", "Brokers of the cluster", &[brokers::VERBS]),
-    ("bookies", "Bookies, their racks and groups", &[bookies::VERBS]),
-    ("bundles", "Which broker serves what", &[bundles::VERBS]),
-    ("clusters", "Clusters that tenants may use", &[clusters::VERBS, resource_groups::OF_CLUSTERS]),
-    ("tenants", "Tenants, their administrators and clusters", &[tenants::VERBS, resource_groups::OF_TENANTS]),
+    ("brokers", "Inspect and configure brokers", &[brokers::VERBS]),
+    ("bookies", "List bookies and manage their racks and groups", &[bookies::VERBS]),
+    ("bundles", "Show which broker owns each bundle", &[bundles::VERBS]),
+    ("clusters", "Manage clusters and their limits", &[clusters::VERBS, resource_groups::CLUSTER_VERBS]),
+    (
+        "tenants",
+        "Manage tenants, their administrators and their limits",
+        &[tenants::VERBS, resource_groups::TENANT_VERBS],
+    ),
     (
         "namespaces",
-        "Namespaces, their bundles and policies",
+        "Manage namespaces, their bundles, policies and permissions",
         &[
             namespaces::VERBS,
             policies::POLICIES,
             policies::OTHERS,
-            dead_letters::OF_NAMESPACES,
-            permissions::OF_NAMESPACES,
-            scalable_topics::OF_NAMESPACES,
+            dead_letters::NAMESPACE_VERBS,
+            permissions::NAMESPACE_VERBS,
+            scalable_topics::NAMESPACE_VERBS,
         ],
     ),
     (
         "topics",
-        "Topics, their partitions and subscriptions",
-        &[topics::VERBS, subscriptions::VERBS, dead_letters::OF_TOPICS, permissions::OF_TOPICS],
+        "Manage topics, their partitions and subscriptions",
+        &[topics::VERBS, subscriptions::VERBS, dead_letters::TOPIC_VERBS, permissions::TOPIC_VERBS],
     ),
     (
         "scalable-topics",
-        "Topics that split and merge their segments",
-        &[scalable_topics::VERBS, permissions::OF_SCALABLE_TOPICS],
+        "Manage scalable topics, whose segments split and merge with the load",
+        &[scalable_topics::VERBS, permissions::SCALABLE_TOPIC_VERBS],
     ),
-    ("resourcegroups", "Rates that several namespaces share", &[resource_groups::VERBS]),
-    ("schemas", "Schemas of topics", &[schemas::VERBS]),
+    (
+        "resourcegroups",
+        "Manage resource groups: rate limits that several namespaces share",
+        &[resource_groups::VERBS],
+    ),
+    ("schemas", "Manage the schemas of topics", &[schemas::VERBS]),
 ];
 
-/// The verb of that name.
+/// Returns the command `name` of the command group `noun`.
 pub(in crate::admin) fn find(noun: &str, name: &str) -> Option<&'static Verb> {
     let (.., verbs) = NOUNS.iter().find(|(known, ..)| *known == noun)?;
     verbs.iter().copied().flatten().find(|verb| verb.name == name)
 }
 
-const TENANT: Arg = word("tenant", "Name of the tenant");
-const NAMESPACE: Arg = word("namespace", "The namespace, as tenant/namespace");
-const TOPIC: Arg = word("topic", "The topic, e.g. events or persistent://public/default/events");
+const TENANT: Arg = positional("tenant", "Name of the tenant");
+const NAMESPACE: Arg = positional("namespace", "Namespace, as tenant/namespace");
+const TOPIC: Arg = positional("topic", "Topic, e.g. events or persistent://public/default/events");

@@ -1,4 +1,4 @@
-//! `admin namespaces …`, but for the policies.
+//! Defines the `admin namespaces` commands, except those for policies.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{NAMESPACE, TENANT};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
-const BUNDLE: Arg = option("bundle", Some('b'), "One bundle only, e.g. 0x00000000_0x40000000");
+const BUNDLE: Arg = option("bundle", Some('b'), "Range of a single bundle, e.g. 0x00000000_0x40000000");
 const SUBSCRIPTION: Arg = option("sub", Some('s'), "Name of the subscription");
 
 fn bundles(values: &Values) -> Result<Option<Value>> {
@@ -17,29 +17,29 @@ fn bundles(values: &Values) -> Result<Option<Value>> {
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list", "/namespaces/{tenant}", &[TENANT], "Namespaces of a tenant"),
-    get("topics", "/namespaces/{namespace}/topics", &[NAMESPACE], "Topics of a namespace"),
-    get("policies", "/namespaces/{namespace}", &[NAMESPACE], "All policies of a namespace"),
+    get("list", "/namespaces/{tenant}", &[TENANT], "List the namespaces of a tenant"),
+    get("topics", "/namespaces/{namespace}/topics", &[NAMESPACE], "List the topics of a namespace"),
+    get("policies", "/namespaces/{namespace}", &[NAMESPACE], "Show all policies of a namespace"),
     put(
         "create",
         "/namespaces/{namespace}",
-        &[NAMESPACE, option("bundles", Some('b'), "Into how many bundles its topics are divided")],
+        &[NAMESPACE, option("bundles", Some('b'), "Number of bundles that the namespace's topics are divided into [default: chosen by the broker]")],
         "Create a namespace",
     )
     .body(bundles),
     delete(
         "delete",
         "/namespaces/{namespace}",
-        &[NAMESPACE, flag("force", Some('f'), "With its topics")],
+        &[NAMESPACE, flag("force", Some('f'), "Also delete all topics of the namespace")],
         "Delete a namespace",
     )
     .query(&[("force", "force")]),
-    get("bundles", "/namespaces/{namespace}/bundles", &[NAMESPACE], "Boundaries of the bundles"),
+    get("bundles", "/namespaces/{namespace}/bundles", &[NAMESPACE], "Show the boundaries of a namespace's bundles"),
     put(
         "unload",
         "/namespaces/{namespace}/unload",
         &[NAMESPACE, BUNDLE],
-        "Let other brokers take the namespace's bundles, or one of them",
+        "Unload all bundles of a namespace, or one bundle, so that other brokers can take them over",
     )
     .or("bundle", "/namespaces/{namespace}/{bundle}/unload"),
     put(
@@ -48,8 +48,8 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             NAMESPACE,
             BUNDLE.required(),
-            flag("unload", Some('u'), "Let other brokers take the halves"),
-            option("split-algorithm-name", None, "Where to split, e.g. range_equally_divide"),
+            flag("unload", Some('u'), "Unload both halves after the split, so that other brokers can take them over"),
+            option("split-algorithm-name", None, "Algorithm that chooses the split point, e.g. range_equally_divide"),
         ],
         "Split a bundle",
     )
@@ -58,13 +58,13 @@ pub(super) const VERBS: &[Verb] = &[
         "clear-backlog",
         "/namespaces/{namespace}/clearBacklog",
         &[NAMESPACE, SUBSCRIPTION],
-        "Skip all messages of every subscription, or of one name",
+        "Skip the backlog of all subscriptions in a namespace, or of those with the given name",
     )
     .or("sub", "/namespaces/{namespace}/clearBacklog/{sub}"),
     post(
         "unsubscribe",
         "/namespaces/{namespace}/unsubscribe/{sub}",
         &[NAMESPACE, SUBSCRIPTION.required()],
-        "Delete a subscription from every topic",
+        "Delete a subscription from every topic of a namespace",
     ),
 ];

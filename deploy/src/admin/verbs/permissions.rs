@@ -1,4 +1,4 @@
-//! The verbs of `admin namespaces` and `admin topics` that say who may do what.
+//! Defines the permission commands of `admin namespaces`, `admin topics` and `admin scalable-topics`.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -6,11 +6,13 @@ use serde_json::{Value, json};
 use super::{NAMESPACE, TOPIC};
 use crate::admin::verb::{Arg, Values, Verb, delete, get, option, post};
 
-const ROLE: Arg = option("role", None, "Who").required();
-const ROLES: Arg = option("roles", None, "Who; a list with commas").many().required();
-const ACTIONS: Arg = option("actions", None, "produce, consume, …; a list with commas").many().required();
+const ROLE: Arg = option("role", None, "Name of the role").required();
+const ROLES: Arg = option("roles", None, "Roles to allow, comma-separated").many().required();
+const ACTIONS: Arg =
+    option("actions", None, "Actions to allow, comma-separated: produce, consume, …").many().required();
 const SUBSCRIPTION: Arg = option("subscription", Some('s'), "Name of the subscription").required();
-const MODE: Arg = option("subscription-auth-mode", Some('m'), "None or Prefix").required();
+const MODE: Arg =
+    option("subscription-auth-mode", Some('m'), "Subscription authorization mode: None or Prefix").required();
 
 fn actions(values: &Values) -> Result<Option<Value>> {
     Ok(Some(json!(values.all("actions"))))
@@ -22,80 +24,91 @@ fn roles(values: &Values) -> Result<Option<Value>> {
 
 fn mode(values: &Values) -> Result<Option<Value>> {
     let mode = values.get(MODE.name)?;
-    ensure!(["None", "Prefix"].contains(&mode), "the mode is None or Prefix");
+    ensure!(["None", "Prefix"].contains(&mode), "--subscription-auth-mode must be None or Prefix");
     Ok(Some(json!(mode)))
 }
 
-pub(super) const OF_NAMESPACES: &[Verb] = &[
-    get("permissions", "/namespaces/{namespace}/permissions", &[NAMESPACE], "Who may do what"),
+pub(super) const NAMESPACE_VERBS: &[Verb] = &[
+    get(
+        "permissions",
+        "/namespaces/{namespace}/permissions",
+        &[NAMESPACE],
+        "Show the permissions of each role on a namespace",
+    ),
     post(
         "grant-permission",
         "/namespaces/{namespace}/permissions/{role}",
         &[NAMESPACE, ROLE, ACTIONS],
-        "Say what a role may do with every topic",
+        "Grant a role permissions on all topics of a namespace",
     )
     .body(actions),
     delete(
         "revoke-permission",
         "/namespaces/{namespace}/permissions/{role}",
         &[NAMESPACE, ROLE],
-        "Take that from a role; its grants on single topics stay",
+        "Revoke a role's permissions on a namespace; its permissions on individual topics remain",
     ),
     get(
         "subscription-permission",
         "/namespaces/{namespace}/permissions/subscription",
         &[NAMESPACE],
-        "Subscriptions that are kept for some roles",
+        "Show the subscriptions that are restricted to certain roles",
     ),
     post(
         "grant-subscription-permission",
         "/namespaces/{namespace}/permissions/subscription/{subscription}",
         &[NAMESPACE, SUBSCRIPTION, ROLES],
-        "Keep the subscriptions of a name for these roles",
+        "Restrict the subscriptions with this name to the given roles",
     )
     .body(roles),
     delete(
         "revoke-subscription-permission",
         "/namespaces/{namespace}/permissions/{subscription}/{role}",
         &[NAMESPACE, SUBSCRIPTION, ROLE],
-        "Take a role from them; without any, all consumers may use it",
+        "Revoke a role's access to a subscription; when no role is left, any consumer may use it",
     ),
     get(
         "get-subscription-auth-mode",
         "/namespaces/{namespace}/subscriptionAuthMode",
         &[NAMESPACE],
-        "Whether names of subscriptions must begin with their role",
+        "Show whether subscription names must begin with the consumer's role",
     ),
     post(
         "set-subscription-auth-mode",
         "/namespaces/{namespace}/subscriptionAuthMode",
         &[NAMESPACE, MODE],
-        "With Prefix, names of subscriptions must begin with their role",
+        "Set the subscription authorization mode; with Prefix, subscription names must begin with the \
+         consumer's role",
     )
     .body(mode),
 ];
 
-/// The verbs for topics whose paths begin so.
-macro_rules! of_topics {
+/// Defines the permission commands for topics whose REST paths begin with `$path`.
+macro_rules! topic_verbs {
     ($path:literal) => {
         &[
-            get("permissions", concat!($path, "/permissions"), &[TOPIC], "Who may do what"),
+            get(
+                "permissions",
+                concat!($path, "/permissions"),
+                &[TOPIC],
+                "Show the permissions of each role on a topic",
+            ),
             post(
                 "grant-permission",
                 concat!($path, "/permissions/{role}"),
                 &[TOPIC, ROLE, ACTIONS],
-                "Say what a role may do with this topic",
+                "Grant a role permissions on a topic",
             )
             .body(actions),
             delete(
                 "revoke-permission",
                 concat!($path, "/permissions/{role}"),
                 &[TOPIC, ROLE],
-                "Take that from a role; its grants on the namespace stay",
+                "Revoke a role's permissions on a topic; its permissions on the namespace remain",
             ),
         ]
     };
 }
 
-pub(super) const OF_TOPICS: &[Verb] = of_topics!("/{topic}");
-pub(super) const OF_SCALABLE_TOPICS: &[Verb] = of_topics!("/scalable/{topic:name}");
+pub(super) const TOPIC_VERBS: &[Verb] = topic_verbs!("/{topic}");
+pub(super) const SCALABLE_TOPIC_VERBS: &[Verb] = topic_verbs!("/scalable/{topic:name}");

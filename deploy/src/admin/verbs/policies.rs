@@ -1,4 +1,4 @@
-//! `admin namespaces set-… / get-… / remove-…`: a row for each policy of a namespace.
+//! Defines the `set-…`, `get-…` and `remove-…` commands of `admin namespaces` for each namespace policy.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -7,84 +7,93 @@ use super::NAMESPACE;
 use crate::admin::convert::{bytes, number, seconds};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post};
 
-const MAX: Arg = option("max", Some('c'), "How many; 0 is without limit").required();
-const BACK: &str = "Back to the broker's default";
+const MAX: Arg = option("max", Some('c'), "Maximum number; 0 means no limit").required();
+const REMOVE_HELP: &str = "Remove this policy, so that the broker's default applies";
 
-/// A row is `name, path below the namespace, what it says, [what set-… takes], the body of set-…`.
+/// Defines the set, get and remove commands of each policy. A row is `name, path below the namespace, help
+/// text, [arguments of set-…], body of set-…`.
 macro_rules! policies {
-    ($( $name:literal, $path:literal, $says:literal, [$($arg:expr),*], $body:expr; )*) => {
+    ($( $name:literal, $path:literal, $help:literal, [$($arg:expr),*], $body:expr; )*) => {
         &[$(
             post(
                 concat!("set-", $name),
                 concat!("/namespaces/{namespace}/", $path),
                 &[NAMESPACE, $($arg),*],
-                concat!("set ", $says),
+                concat!("set ", $help),
             )
             .body($body),
-            get(concat!("get-", $name), concat!("/namespaces/{namespace}/", $path), &[NAMESPACE], $says),
-            delete(concat!("remove-", $name), concat!("/namespaces/{namespace}/", $path), &[NAMESPACE], BACK),
+            get(concat!("get-", $name), concat!("/namespaces/{namespace}/", $path), &[NAMESPACE], concat!("show ", $help)),
+            delete(concat!("remove-", $name), concat!("/namespaces/{namespace}/", $path), &[NAMESPACE], REMOVE_HELP),
         )*]
     };
 }
 
 pub(super) const POLICIES: &[Verb] = policies! {
-    "retention", "retention", "how long acknowledged messages are kept", [
-        option("size", Some('s'), "How much to keep of what is acknowledged, e.g. 10G; -1 without limit").required(),
-        option("time", Some('t'), "For how long, e.g. 3h, 7d; -1 for ever").required()
+    "retention", "retention", "the retention policy: how much acknowledged data is kept, and for how long", [
+        option("size", Some('s'), "Maximum size of acknowledged messages to keep per topic, e.g. 10G; -1 means no limit").required(),
+        option("time", Some('t'), "Time to keep acknowledged messages, e.g. 3h or 7d; -1 keeps them forever").required()
     ], retention;
-    "message-ttl", "messageTTL", "the age at which messages expire", [
-        option("messageTTL", None, "Age at which a message counts as acknowledged, e.g. 1h; 0 never").required()
+    "message-ttl", "messageTTL", "the message TTL: the age at which unacknowledged messages expire", [
+        option("messageTTL", None, "Age at which a message is acknowledged automatically, e.g. 1h; 0 disables expiry").required()
     ], |values| Ok(Some(json!(seconds(values.get("messageTTL")?)?)));
-    "persistence", "persistence", "how many bookies keep an entry", [
-        option("bookkeeper-ensemble", Some('e'), "Bookies that a ledger is spread over").required(),
-        option("bookkeeper-write-quorum", Some('w'), "Copies of an entry").required(),
-        option("bookkeeper-ack-quorum", Some('a'), "Copies that are waited for").required()
+    "persistence", "persistence", "the replication settings: ensemble size, write quorum and ack quorum", [
+        option("bookkeeper-ensemble", Some('e'), "Number of bookies that each ledger is spread over").required(),
+        option("bookkeeper-write-quorum", Some('w'), "Number of replicas of each entry").required(),
+        option("bookkeeper-ack-quorum", Some('a'), "Number of replicas that must be durable before an entry is acknowledged").required()
     ], persistence;
-    "deduplication", "deduplication", "whether messages sent twice are dropped", [
-        flag("enable", Some('e'), "Switch on; without it, off")
+    "deduplication", "deduplication", "whether message deduplication is enabled", [
+        flag("enable", Some('e'), "Enable deduplication; without this flag, it is disabled")
     ], |values| Ok(Some(json!(values.find("enable").is_some())));
-    "schema-compatibility-strategy", "schemaCompatibilityStrategy", "which new schemas are let in", [
-        option("compatibility", Some('c'), "FULL, BACKWARD, FORWARD, BACKWARD_TRANSITIVE, …, ALWAYS_COMPATIBLE").required()
+    "schema-compatibility-strategy", "schemaCompatibilityStrategy", "the compatibility rule that new schemas must satisfy", [
+        option("compatibility", Some('c'), "Compatibility strategy: FULL, BACKWARD, FORWARD, BACKWARD_TRANSITIVE, …, ALWAYS_COMPATIBLE").required()
     ], |values| Ok(Some(json!(values.get("compatibility")?.to_uppercase())));
-    "compaction-threshold", "compactionThreshold", "when topics are compacted", [
-        option("threshold", Some('t'), "Size of what is not compacted at which compaction begins, e.g. 100M; 0 never").required()
+    "compaction-threshold", "compactionThreshold", "the size at which topics are compacted automatically", [
+        option("threshold", Some('t'), "Amount of uncompacted data that triggers a compaction, e.g. 100M; 0 disables automatic \
+             compaction").required()
     ], |values| Ok(Some(json!(bytes(values.get("threshold")?)?)));
-    "max-producers-per-topic", "maxProducersPerTopic", "the most producers of a topic", [MAX], max;
-    "max-consumers-per-topic", "maxConsumersPerTopic", "the most consumers of a topic", [MAX], max;
-    "max-consumers-per-subscription", "maxConsumersPerSubscription", "the most consumers of a subscription", [MAX], max;
+    "max-producers-per-topic", "maxProducersPerTopic", "the maximum number of producers per topic", [MAX], max;
+    "max-consumers-per-topic", "maxConsumersPerTopic", "the maximum number of consumers per topic", [MAX], max;
+    "max-consumers-per-subscription", "maxConsumersPerSubscription", "the maximum number of consumers per subscription", [MAX], max;
     "max-unacked-messages-per-consumer", "maxUnackedMessagesPerConsumer",
-        "the most unacknowledged messages of a consumer", [MAX], max;
+        "the maximum number of unacknowledged messages per consumer", [MAX], max;
     "max-unacked-messages-per-subscription", "maxUnackedMessagesPerSubscription",
-        "the most unacknowledged messages of a subscription", [MAX], max;
-    "max-subscriptions-per-topic", "maxSubscriptionsPerTopic", "the most subscriptions of a topic", [MAX], max;
-    "max-topics-per-namespace", "maxTopicsPerNamespace", "the most topics of the namespace", [MAX], max;
-    "inactive-topic-policies", "inactiveTopicPolicies", "when topics that nobody uses are deleted", [
-        flag("disable-delete-while-inactive", Some('d'), "Keep topics that nobody uses"),
-        option("max-inactive-duration", Some('t'), "After how long, e.g. 10m; 1m without it"),
-        option("delete-mode", Some('m'), "delete_when_no_subscriptions (default) or delete_when_subscriptions_caught_up")
+        "the maximum number of unacknowledged messages per subscription", [MAX], max;
+    "max-subscriptions-per-topic", "maxSubscriptionsPerTopic", "the maximum number of subscriptions per topic", [MAX], max;
+    "max-topics-per-namespace", "maxTopicsPerNamespace", "the maximum number of topics in the namespace", [MAX], max;
+    "inactive-topic-policies", "inactiveTopicPolicies", "the policy for deleting inactive topics", [
+        flag("disable-delete-while-inactive", Some('d'), "Never delete inactive topics"),
+        option("max-inactive-duration", Some('t'), "Time without activity after which a topic is deleted, e.g. 10m [default: 1m]"),
+        option("delete-mode", Some('m'), "Condition for deletion: delete_when_no_subscriptions (default) or \
+             delete_when_subscriptions_caught_up")
     ], inactive;
     "subscription-expiration-time", "subscriptionExpirationTime",
-        "when subscriptions without consumers are deleted (kept in minutes)", [
-        option("time", Some('t'), "After how long without a consumer, e.g. 7d; 0 never").required()
+        "the time after which subscriptions without consumers are deleted (stored in minutes)", [
+        option("time", Some('t'), "Time without a consumer after which a subscription is deleted, e.g. 7d; 0 never deletes \
+             subscriptions").required()
     ], expiration;
 };
 
-const QUOTA_TYPE: Arg = option("type", Some('t'), "destination_storage (default) or message_age");
-const ACTIONS: &str = "producer_request_hold, producer_exception or consumer_backlog_eviction";
+const QUOTA_TYPE: Arg = option("type", Some('t'), "Quota type: destination_storage (default) or message_age");
+const ACTIONS: &str = "Action when the quota is exceeded: producer_request_hold, producer_exception or \
+     consumer_backlog_eviction";
 
-/// Those whose three verbs are not over one path.
+/// The policy commands that do not fit the uniform set, get and remove pattern on a single path.
 pub(super) const OTHERS: &[Verb] = &[
     post(
         "set-backlog-quota",
         "/namespaces/{namespace}/backlogQuota",
         &[
             NAMESPACE,
-            option("limit", Some('l'), "How much may be waiting to be acknowledged, e.g. 10G"),
-            option("limitTime", None, "How old the oldest of it may be, e.g. 1d"),
+            option("limit", Some('l'), "Maximum size of a topic's backlog, e.g. 10G [default: no limit]"),
+            option(
+                "limitTime",
+                None,
+                "Maximum age of the oldest message in a topic's backlog, e.g. 1d [default: no limit]",
+            ),
             option("policy", Some('p'), ACTIONS).required(),
             QUOTA_TYPE,
         ],
-        "limit the backlog",
+        "set a backlog quota",
     )
     .query(&[("type", "backlogQuotaType")])
     .body(backlog_quota),
@@ -92,27 +101,32 @@ pub(super) const OTHERS: &[Verb] = &[
         "get-backlog-quotas",
         "/namespaces/{namespace}/backlogQuotaMap",
         &[NAMESPACE],
-        "limits of the backlog",
+        "show the backlog quotas",
     ),
-    delete("remove-backlog-quota", "/namespaces/{namespace}/backlogQuota", &[NAMESPACE, QUOTA_TYPE], BACK)
-        .query(&[("type", "backlogQuotaType")]),
+    delete(
+        "remove-backlog-quota",
+        "/namespaces/{namespace}/backlogQuota",
+        &[NAMESPACE, QUOTA_TYPE],
+        REMOVE_HELP,
+    )
+    .query(&[("type", "backlogQuotaType")]),
     post(
         "set-resource-group",
         "/namespaces/{namespace}/resourcegroup/{resource-group-name}",
-        &[NAMESPACE, option("resource-group-name", None, "The group").required()],
-        "have the namespace share the rates of a resource group",
+        &[NAMESPACE, option("resource-group-name", None, "Name of the resource group").required()],
+        "add the namespace to a resource group, whose rate limits it then shares",
     ),
     get(
         "get-resource-group",
         "/namespaces/{namespace}/resourcegroup",
         &[NAMESPACE],
-        "the namespace's resource group",
+        "show the namespace's resource group",
     ),
     delete(
         "remove-resource-group",
         "/namespaces/{namespace}/resourcegroup",
         &[NAMESPACE],
-        "take the namespace out of its resource group",
+        "remove the namespace from its resource group",
     ),
 ];
 
@@ -122,7 +136,7 @@ fn max(values: &Values) -> Result<Option<Value>> {
 
 fn retention(values: &Values) -> Result<Option<Value>> {
     let (size, time) = (bytes(values.get("size")?)?, seconds(values.get("time")?)?);
-    // Less than a unit is one: 0 would mean to keep nothing.
+    // Positive values are rounded up to whole units, because 0 would mean that nothing is retained.
     let in_units = |value: i64, unit: i64| if value > 0 { (value + unit - 1) / unit } else { value };
     Ok(Some(json!({
         "retentionSizeInMB": in_units(size, 1 << 20),
@@ -134,9 +148,13 @@ fn backlog_quota(values: &Values) -> Result<Option<Value>> {
     let size = values.find("limit").map_or(Ok(-1), bytes)?;
     let time = values.find("limitTime").map_or(Ok(-1), seconds)?;
     let policy = values.get("policy")?;
-    // A broker would hold producers for any other word.
+    // The policy is validated here because a broker treats an unknown name as producer_request_hold.
     let known = ["producer_request_hold", "producer_exception", "consumer_backlog_eviction"];
-    anyhow::ensure!(known.contains(&policy), "'{policy}' is no policy of a quota: use {}", known.join(", "));
+    anyhow::ensure!(
+        known.contains(&policy),
+        "'{policy}' is not a backlog quota policy; use one of {}",
+        known.join(", ")
+    );
     Ok(Some(json!({"limitSize": size, "limitTime": time, "policy": policy})))
 }
 
@@ -157,7 +175,7 @@ fn inactive(values: &Values) -> Result<Option<Value>> {
     })))
 }
 
-/// In minutes; less than one is one.
+/// Converts `--time` to minutes, rounding up.
 fn expiration(values: &Values) -> Result<Option<Value>> {
     Ok(Some(json!((seconds(values.get("time")?)? + 59) / 60)))
 }

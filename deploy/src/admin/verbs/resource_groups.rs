@@ -1,32 +1,33 @@
-//! `admin resourcegroups …`, and the limits of tenants and clusters: the groups `tenant:NAME` and `cluster:NAME`.
+//! Defines the `admin resourcegroups` commands and the limit commands of tenants and clusters. Those limits
+//! are stored as the resource groups `tenant:NAME` and `cluster:NAME`.
 
 use anyhow::Result;
 use serde_json::{Map, Value};
 
 use super::TENANT;
-use crate::admin::verb::{Arg, Values, Verb, delete, get, option, put, word};
+use crate::admin::verb::{Arg, Values, Verb, delete, get, option, positional, put};
 
-const GROUP: Arg = word("group", "Name of the resource group");
+const GROUP: Arg = positional("group", "Name of the resource group");
 
-const CLUSTER: Arg = word("cluster", "Name of the cluster");
-/// Option, property of the record, help.
+const CLUSTER: Arg = positional("cluster", "Name of the cluster");
+/// The configurable limits, each as (option name, JSON field, help text).
 #[rustfmt::skip]
 const LIMITS: [(&str, &str, &str); 10] = [
-    ("msg-publish-rate", "publishRateInMsgs", "Messages published a second by all its namespaces; -1 without limit"),
-    ("byte-publish-rate", "publishRateInBytes", "Bytes published a second"),
-    ("msg-dispatch-rate", "dispatchRateInMsgs", "Messages delivered a second"),
-    ("byte-dispatch-rate", "dispatchRateInBytes", "Bytes delivered a second"),
-    ("subscribe-rate", "subscribesPerConsumerAndMinute", "How often a minute one consumer may subscribe"),
-    ("max-namespaces", "maxNamespacesPerTenant", "Namespaces of a tenant"),
-    ("max-topics", "maxTopicsPerNamespace", "Topics of each namespace"),
-    ("max-producers", "maxProducersPerTopic", "Producers of each topic"),
-    ("max-consumers", "maxConsumersPerTopic", "Consumers of each topic"),
-    ("max-subscriptions", "maxSubscriptionsPerTopic", "Subscriptions of each topic"),
+    ("msg-publish-rate", "publishRateInMsgs", "Maximum messages published per second, over all of the namespaces; -1 means no limit"),
+    ("byte-publish-rate", "publishRateInBytes", "Maximum bytes published per second, over all of the namespaces; -1 means no limit"),
+    ("msg-dispatch-rate", "dispatchRateInMsgs", "Maximum messages delivered per second, over all of the namespaces; -1 means no limit"),
+    ("byte-dispatch-rate", "dispatchRateInBytes", "Maximum bytes delivered per second, over all of the namespaces; -1 means no limit"),
+    ("subscribe-rate", "subscribesPerConsumerAndMinute", "Maximum number of times per minute that one consumer may subscribe; 0 or -1 means no limit"),
+    ("max-namespaces", "maxNamespacesPerTenant", "Maximum number of namespaces per tenant; 0 or -1 means no limit"),
+    ("max-topics", "maxTopicsPerNamespace", "Maximum number of topics per namespace; 0 or -1 means no limit"),
+    ("max-producers", "maxProducersPerTopic", "Maximum number of producers per topic; 0 or -1 means no limit"),
+    ("max-consumers", "maxConsumersPerTopic", "Maximum number of consumers per topic; 0 or -1 means no limit"),
+    ("max-subscriptions", "maxSubscriptionsPerTopic", "Maximum number of subscriptions per topic; 0 or -1 means no limit"),
 ];
 const ARGS: &[Arg] = &limits_of(GROUP);
 
-const fn limits_of(whose: Arg) -> [Arg; LIMITS.len() + 1] {
-    let (mut args, mut at) = ([whose; _], 0);
+const fn limits_of(owner: Arg) -> [Arg; LIMITS.len() + 1] {
+    let (mut args, mut at) = ([owner; _], 0);
     while at < LIMITS.len() {
         args[at + 1] = option(LIMITS[at].0, None, LIMITS[at].2);
         at += 1;
@@ -42,24 +43,65 @@ fn limits(values: &Values) -> Result<Option<Value>> {
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list", "/resourcegroups", &[], "All resource groups"),
-    get("get", "/resourcegroups/{group}", &[GROUP], "The rates of a group"),
-    put("create", "/resourcegroups/{group}", ARGS, "Make a group of namespaces with common rates")
-        .body(limits),
-    put("update", "/resourcegroups/{group}", ARGS, "Change some of a group's rates").body(limits),
-    delete("delete", "/resourcegroups/{group}", &[GROUP], "Delete a group that no namespace is in"),
+    get("list", "/resourcegroups", &[], "List all resource groups"),
+    get("get", "/resourcegroups/{group}", &[GROUP], "Show the limits of a resource group"),
+    put(
+        "create",
+        "/resourcegroups/{group}",
+        ARGS,
+        "Create a resource group; limits that are not given are unlimited",
+    )
+    .body(limits),
+    put(
+        "update",
+        "/resourcegroups/{group}",
+        ARGS,
+        "Change the given limits of a resource group; the others keep their values",
+    )
+    .body(limits),
+    delete(
+        "delete",
+        "/resourcegroups/{group}",
+        &[GROUP],
+        "Delete a resource group that contains no namespaces",
+    ),
 ];
 
-pub(super) const OF_TENANTS: &[Verb] = &[
-    get("get-limits", "/resourcegroups/tenant:{tenant}", &[TENANT], "Rates and counts of a whole tenant"),
-    put("set-limits", "/resourcegroups/tenant:{tenant}", &limits_of(TENANT), "Change some of them")
-        .body(limits),
-    delete("remove-limits", "/resourcegroups/tenant:{tenant}", &[TENANT], "Remove all of them"),
+pub(super) const TENANT_VERBS: &[Verb] = &[
+    get(
+        "get-limits",
+        "/resourcegroups/tenant:{tenant}",
+        &[TENANT],
+        "Show the rate and count limits of a tenant",
+    ),
+    put(
+        "set-limits",
+        "/resourcegroups/tenant:{tenant}",
+        &limits_of(TENANT),
+        "Change the given limits of a tenant; the others keep their values",
+    )
+    .body(limits),
+    delete("remove-limits", "/resourcegroups/tenant:{tenant}", &[TENANT], "Remove all limits of a tenant"),
 ];
 
-pub(super) const OF_CLUSTERS: &[Verb] = &[
-    get("get-limits", "/resourcegroups/cluster:{cluster}", &[CLUSTER], "Rates and counts of a whole cluster"),
-    put("set-limits", "/resourcegroups/cluster:{cluster}", &limits_of(CLUSTER), "Change some of them")
-        .body(limits),
-    delete("remove-limits", "/resourcegroups/cluster:{cluster}", &[CLUSTER], "Remove all of them"),
+pub(super) const CLUSTER_VERBS: &[Verb] = &[
+    get(
+        "get-limits",
+        "/resourcegroups/cluster:{cluster}",
+        &[CLUSTER],
+        "Show the rate and count limits of a cluster",
+    ),
+    put(
+        "set-limits",
+        "/resourcegroups/cluster:{cluster}",
+        &limits_of(CLUSTER),
+        "Change the given limits of a cluster; the others keep their values",
+    )
+    .body(limits),
+    delete(
+        "remove-limits",
+        "/resourcegroups/cluster:{cluster}",
+        &[CLUSTER],
+        "Remove all limits of a cluster",
+    ),
 ];

@@ -1,4 +1,4 @@
-//! `admin topics …` about subscriptions.
+//! Defines the subscription commands of `admin topics`.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -19,14 +19,14 @@ fn positions(values: &Values) -> Result<Option<Value>> {
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("subscriptions", "/{topic}/subscriptions", &[TOPIC], "Names of the subscriptions"),
+    get("subscriptions", "/{topic}/subscriptions", &[TOPIC], "List the subscriptions of a topic"),
     put(
         "create-subscription",
         "/{topic}/subscription/{subscription}",
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("messageId", Some('m'), "Where it begins: ledger:entry, earliest or latest (default)"),
+            option("messageId", Some('m'), "Initial position: ledger:entry, earliest or latest (default)"),
         ],
         "Create a subscription",
     )
@@ -34,7 +34,11 @@ pub(super) const VERBS: &[Verb] = &[
     delete(
         "unsubscribe",
         "/{topic}/subscription/{subscription}",
-        &[TOPIC, SUBSCRIPTION, flag("force", Some('f'), "Although consumers are connected")],
+        &[
+            TOPIC,
+            SUBSCRIPTION,
+            flag("force", Some('f'), "Delete the subscription even if consumers are connected"),
+        ],
         "Delete a subscription",
     )
     .query(&[("force", "force")]),
@@ -42,13 +46,13 @@ pub(super) const VERBS: &[Verb] = &[
         "clear-backlog",
         "/{topic}/subscription/{subscription}/skip_all",
         &[TOPIC, SUBSCRIPTION],
-        "Skip all messages",
+        "Skip the whole backlog of a subscription",
     ),
     post(
         "skip",
         "/{topic}/subscription/{subscription}/skip/{count}",
-        &[TOPIC, SUBSCRIPTION, option("count", Some('n'), "How many").required()],
-        "Skip messages",
+        &[TOPIC, SUBSCRIPTION, option("count", Some('n'), "Number of messages to skip").required()],
+        "Skip the next messages of a subscription",
     ),
     post(
         "skip-by-id",
@@ -56,11 +60,11 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("messageId", Some('m'), "Which: ledger:entry, more than once or with commas")
+            option("messageId", Some('m'), "Message id as ledger:entry; may be repeated or comma-separated")
                 .required()
                 .many(),
         ],
-        "Skip single messages, such as delayed ones that are not wanted any more",
+        "Skip individual messages, for example to cancel delayed messages",
     )
     .body(positions),
     post(
@@ -69,15 +73,15 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("time", Some('t'), "To messages published since so long ago, e.g. 2h"),
-            option("messageId", Some('m'), "To a message: ledger:entry, earliest or latest"),
+            option("time", Some('t'), "Move to this publish time, given as a duration before now, e.g. 2h"),
+            option("messageId", Some('m'), "Move to this message: ledger:entry, earliest or latest"),
             option(
                 "now",
                 None,
-                "Milliseconds since 1970 that --time counts back from, instead of the clock's",
+                "Reference time for --time, in milliseconds since the Unix epoch [default: the current time]",
             ),
         ],
-        "Move a subscription back or forth",
+        "Move a subscription's cursor to a time or a message",
     )
     .or("messageId", "/{topic}/subscription/{subscription}/resetcursor")
     .body(position),
@@ -87,9 +91,9 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("expireTime", Some('t'), "Messages older than this, e.g. 1h").required(),
+            option("expireTime", Some('t'), "Expire messages that are older than this, e.g. 1h").required(),
         ],
-        "Skip messages by their age",
+        "Skip the messages of a subscription that are older than a given age",
     ),
     get(
         "peek-messages",
@@ -97,8 +101,8 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("position", Some('n'), "Which message of the backlog, from 1").required(),
+            option("position", Some('n'), "Position of the message in the backlog, starting at 1").required(),
         ],
-        "The stored bytes of one message of the backlog",
+        "Print the stored bytes of one message in a subscription's backlog",
     ),
 ];

@@ -1,4 +1,4 @@
-//! `admin tenants …`
+//! Defines the `admin tenants` commands.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -6,9 +6,13 @@ use serde_json::{Value, json};
 use super::TENANT;
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
-const ROLES: Arg = option("admin-roles", Some('r'), "Who administers it; a list with commas").many();
+const ROLES: Arg =
+    option("admin-roles", Some('r'), "Roles that administer the tenant, comma-separated [default: none]")
+        .many();
 const CLUSTERS: Arg =
-    option("allowed-clusters", Some('c'), "Clusters it may use; a list with commas").many().required();
+    option("allowed-clusters", Some('c'), "Clusters that the tenant may use, comma-separated")
+        .many()
+        .required();
 
 fn info(values: &Values) -> Result<Option<Value>> {
     let (roles, clusters) = (values.all("admin-roles"), values.all("allowed-clusters"));
@@ -16,14 +20,20 @@ fn info(values: &Values) -> Result<Option<Value>> {
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list", "/tenants", &[], "All tenants"),
-    get("get", "/tenants/{tenant}", &[TENANT], "Administrators and clusters of a tenant"),
+    get("list", "/tenants", &[], "List all tenants"),
+    get("get", "/tenants/{tenant}", &[TENANT], "Show the admin roles and allowed clusters of a tenant"),
     put("create", "/tenants/{tenant}", &[TENANT, ROLES, CLUSTERS], "Create a tenant").body(info),
-    post("update", "/tenants/{tenant}", &[TENANT, ROLES, CLUSTERS], "Change a tenant").body(info),
+    post(
+        "update",
+        "/tenants/{tenant}",
+        &[TENANT, ROLES, CLUSTERS],
+        "Replace the admin roles and allowed clusters of a tenant",
+    )
+    .body(info),
     delete(
         "delete",
         "/tenants/{tenant}",
-        &[TENANT, flag("force", Some('f'), "With its namespaces and topics")],
+        &[TENANT, flag("force", Some('f'), "Also delete all namespaces and topics of the tenant")],
         "Delete a tenant",
     )
     .query(&[("force", "force")]),

@@ -1,16 +1,18 @@
-//! `admin topics …`, but for the subscriptions.
+//! Defines the `admin topics` commands, except those for subscriptions.
 
 use anyhow::Result;
 use serde_json::Value;
 
 use super::{NAMESPACE, TOPIC};
 use crate::admin::convert::number;
-use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put, word};
+use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, positional, post, put};
 
-const PARTITIONS: Arg = option("partitions", Some('p'), "How many partitions").required();
-const FORCE: Arg = flag("force", Some('f'), "Although clients are connected");
-const SUBSCRIPTION: Arg =
-    Arg { required: false, ..word("subscription", "Ask about it; without one, about publishing") };
+const PARTITIONS: Arg = option("partitions", Some('p'), "Total number of partitions").required();
+const FORCE: Arg = flag("force", Some('f'), "Delete the topic even if clients are connected");
+const SUBSCRIPTION: Arg = Arg {
+    required: false,
+    ..positional("subscription", "Subscription whose delivery to diagnose; omit it to diagnose publishing")
+};
 
 fn partitions(values: &Values) -> Result<Option<Value>> {
     number(values.get("partitions")?).map(Some)
@@ -22,10 +24,15 @@ pub(super) const VERBS: &[Verb] = &[
         "/persistent/{namespace}",
         &[
             Arg { required: false, ..NAMESPACE },
-            option("sort", None, "By size, backlog, rate or age, with figures; without a namespace, of all"),
-            option("limit", None, "How many are listed with --sort [default: 50]"),
+            option(
+                "sort",
+                None,
+                "Show statistics, sorted by size, backlog, rate or age; without a namespace, covers all \
+                 namespaces",
+            ),
+            option("limit", None, "Number of topics to list with --sort [default: 50]"),
         ],
-        "Topics of a namespace",
+        "List the topics of a namespace",
     )
     .or("sort", "/{namespace:or-all}/summary")
     .query(&[("sort", "sort"), ("limit", "limit")]),
@@ -33,10 +40,10 @@ pub(super) const VERBS: &[Verb] = &[
         "list-partitioned-topics",
         "/persistent/{namespace}/partitioned",
         &[NAMESPACE],
-        "Partitioned topics of a namespace",
+        "List the partitioned topics of a namespace",
     ),
-    put("create", "/{topic}", &[TOPIC], "Create a topic without partitions"),
-    delete("delete", "/{topic}", &[TOPIC, FORCE], "Delete a topic without partitions")
+    put("create", "/{topic}", &[TOPIC], "Create a non-partitioned topic"),
+    delete("delete", "/{topic}", &[TOPIC, FORCE], "Delete a non-partitioned topic")
         .query(&[("force", "force")]),
     put(
         "create-partitioned-topic",
@@ -45,44 +52,69 @@ pub(super) const VERBS: &[Verb] = &[
         "Create a partitioned topic",
     )
     .body(partitions),
-    post("update-partitioned-topic", "/{topic}/partitions", &[TOPIC, PARTITIONS], "Add partitions")
-        .body(partitions),
-    get("get-partitioned-topic-metadata", "/{topic}/partitions", &[TOPIC], "How many partitions there are"),
+    post(
+        "update-partitioned-topic",
+        "/{topic}/partitions",
+        &[TOPIC, PARTITIONS],
+        "Increase the number of partitions of a topic",
+    )
+    .body(partitions),
+    get(
+        "get-partitioned-topic-metadata",
+        "/{topic}/partitions",
+        &[TOPIC],
+        "Show the number of partitions of a topic",
+    ),
     delete(
         "delete-partitioned-topic",
         "/{topic}/partitions",
         &[TOPIC, FORCE],
-        "Delete a topic with its partitions",
+        "Delete a partitioned topic and all of its partitions",
     )
     .query(&[("force", "force")]),
-    get("stats", "/{topic}/stats", &[TOPIC], "Rates, clients and backlogs"),
-    get("stats-internal", "/{topic}/internalStats", &[TOPIC], "Ledgers and cursors"),
-    get("partitioned-stats", "/{topic}/partitioned-stats", &[TOPIC], "Of all partitions together"),
+    get("stats", "/{topic}/stats", &[TOPIC], "Show a topic's rates, clients and backlogs"),
+    get("stats-internal", "/{topic}/internalStats", &[TOPIC], "Show a topic's ledgers and cursors"),
+    get(
+        "partitioned-stats",
+        "/{topic}/partitioned-stats",
+        &[TOPIC],
+        "Show the combined statistics of all partitions of a topic",
+    ),
     get(
         "why",
         "/{topic}/why",
         &[TOPIC, SUBSCRIPTION],
-        "Why nothing is delivered to a subscription, or nothing published",
+        "Explain why a subscription receives no messages, or why publishing is blocked",
     )
     .or("subscription", "/{topic}/subscription/{subscription}/why"),
     get(
         "kafka-groups",
         "/{topic}/kafkaGroups",
         &[TOPIC],
-        "Kafka's groups that have offsets in it, with their lag",
+        "List the Kafka consumer groups that have committed offsets for a topic, with their lag",
     ),
-    delete("truncate", "/{topic}/truncate", &[TOPIC], "Drop all messages, whatever retention says"),
+    delete(
+        "truncate",
+        "/{topic}/truncate",
+        &[TOPIC],
+        "Delete all messages of a topic, regardless of retention",
+    ),
     put(
         "compact",
         "/{topic}/compaction",
         &[TOPIC],
-        "Begin a compaction: of the messages of a key only the newest stays for those who read compacted",
+        "Start a compaction; consumers that read compacted then receive only the latest message of each key",
     ),
-    get("compaction-status", "/{topic}/compaction", &[TOPIC], "What became of the last compaction"),
-    get("get-properties", "/{topic}/properties", &[TOPIC], "Properties of the topic"),
-    post("terminate", "/{topic}/terminate", &[TOPIC], "Take no more messages, for ever"),
-    put("unload", "/{topic}/unload", &[TOPIC], "Close the topic; clients come back by themselves"),
-    get("last-message-id", "/{topic}/lastMessageId", &[TOPIC], "The latest message"),
-    get("lookup", "/lookup/v2/topic/{topic}", &[TOPIC], "The broker that serves the topic"),
-    get("bundle-range", "/lookup/v2/topic/{topic}/bundle", &[TOPIC], "The bundle that the topic is in"),
+    get("compaction-status", "/{topic}/compaction", &[TOPIC], "Show the status of the latest compaction"),
+    get("get-properties", "/{topic}/properties", &[TOPIC], "Show the properties of a topic"),
+    post("terminate", "/{topic}/terminate", &[TOPIC], "Permanently stop a topic from accepting new messages"),
+    put(
+        "unload",
+        "/{topic}/unload",
+        &[TOPIC],
+        "Unload a topic from its broker; clients reconnect automatically",
+    ),
+    get("last-message-id", "/{topic}/lastMessageId", &[TOPIC], "Show the id of a topic's last message"),
+    get("lookup", "/lookup/v2/topic/{topic}", &[TOPIC], "Show the broker that serves a topic"),
+    get("bundle-range", "/lookup/v2/topic/{topic}/bundle", &[TOPIC], "Show the bundle that contains a topic"),
 ];

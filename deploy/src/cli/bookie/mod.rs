@@ -1,8 +1,6 @@
-//! `magnetar bookie`: serves as a bookie, or with a word behind it runs one of the tools that look after a bookie's
-//! directories.
+//! Implements `magnetar bookie`, which runs a bookie or, with a subcommand, a maintenance tool.
 //!
-//! Called by: the command line.
-//! Must never know: what a tool does; a tool is a variant of [`Tool`] with its flags in a file beside this one.
+//! This module only dispatches. Each tool is a variant of [`Tool`] and declares its flags in its own file.
 
 mod cluster;
 mod serve;
@@ -11,7 +9,7 @@ mod tuning;
 
 use std::process::ExitCode;
 
-/// Flags of `magnetar bookie`: those of the serving role, or a tool's after its name.
+/// Arguments of `magnetar bookie`: either the server's flags, or a tool's name and flags.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_value_name = "TOOL")]
 pub(crate) struct Args {
@@ -27,36 +25,41 @@ impl Args {
     }
 }
 
-/// The tools, for a stopped bookie's directories and for a bookie's place in its cluster. Environment and config file give defaults to the serving role's flags only.
+/// Maintenance tools for the directories of a stopped bookie and for a bookie's cluster membership. The
+/// config file and the generated `MAGNETAR_BOOKIE_*` defaults apply only to the server's flags.
 #[derive(Debug, clap::Subcommand)]
 enum Tool {
-    /// Tell what is in the directories of a bookie, of a ledger, or in one file; changes nothing
+    /// Show the contents of a bookie's directories, of one ledger or of one file; read-only
     Inspect(tools::inspect::Args),
-    /// Check every checksum in the directories of a stopped bookie; changes nothing
+    /// Verify every checksum in the directories of a stopped bookie; read-only
     ///
-    /// Exits with 0 when everything is as it was written, 1 when something is damaged, 2 when it cannot tell.
+    /// Exits with 0 if all data is intact, 1 if data is damaged, and 2 if the check could not be completed.
     Verify(tools::verify::Args),
-    /// Mend what can be mended in the directories of a stopped bookie; without --write only tell what would be done
+    /// Repair damaged files in the directories of a stopped bookie; without --write, only show the planned
+    /// steps
     ///
-    /// Exits with 0 when nothing is left to mend, 1 when damage remains or would be mended, 2 when it failed.
+    /// Exits with 0 if nothing is left to repair, 1 if damage remains or a dry run found something to repair,
+    /// and 2 if the tool failed.
     Repair(tools::repair::Args),
-    /// Have everything that a running bookie holds copied to others, and tell how far that has come
+    /// Copy all ledgers of a running bookie to other bookies, and show the progress
     ///
-    /// The bookie turns read-only. Exits with 0 once no ledger needs the bookie any more; stopping this command does not stop
-    /// the copying.
+    /// The bookie becomes read-only. Exits with 0 once no ledger needs the bookie. Interrupting this command
+    /// does not stop the copying.
     Drain(cluster::drain::Args),
-    /// Remove the identity of a stopped bookie that no ledger needs any more, so that its name can be used anew
+    /// Remove the identity of a stopped bookie that no ledger needs, so that its id can be reused
     Forget(cluster::forget::Args),
-    /// Let a bookie whose disk is lost back into its place: it may start with empty directories, and gets its copies from others
+    /// Allow a bookie that lost its disk to rejoin with empty directories; its data is re-replicated from
+    /// other bookies
     ///
-    /// Run it once, then start the bookie under its old name. Its open ledgers are first closed without it, because it would
-    /// deny what it had. A bookie that still has its data is not touched: it starts as before.
+    /// Run this once, then start the bookie with its old id. Its open ledgers are first closed without it,
+    /// because it would report entries that it had acknowledged as absent. A bookie that still has its data
+    /// is not affected and starts normally.
     Readmit(cluster::readmit::Args),
-    /// List the ledgers that lack copies, and who looks after them
+    /// List the under-replicated ledgers, the elected auditor and the bookies that are draining
     UnderReplicated(cluster::under_replicated::Args),
 }
 
-/// Runs the tool that was named, or serves until a signal or a failure.
+/// Runs the chosen tool or, without one, serves as a bookie until a stop signal or a fatal error.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.tool {
         Some(Tool::Inspect(args)) => Ok(tools::inspect::run(&args)),

@@ -1,4 +1,4 @@
-//! `magnetar bookie` without a tool: the flags of a bookie process.
+//! Declares the flags of the bookie server (`magnetar bookie` without a tool) and starts it.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -17,57 +17,66 @@ use crate::standalone::StopSignals;
 #[derive(Debug, clap::Args)]
 #[group(id = "serve")]
 pub(super) struct Args {
-    /// TOML file with a table [bookie]; flags and environment win over it
+    /// TOML config file with a [bookie] table; flags and environment variables override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     metadata: metadata::Args,
-    /// Directory of the journal, best on a fast disk of its own; made when missing
+    /// Directory for the journal, ideally on a fast, dedicated disk; required, and created if it does not
+    /// exist
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Directories of the ledgers, best one a disk; made when missing, and their order must not change
+    /// Directories for ledger storage, comma-separated, ideally one per disk; required, and created if they
+    /// do not exist. Their order must never change
     #[arg(long, value_name = "DIR", value_delimiter = ',')]
     ledger_dir: Vec<PathBuf>,
-    /// Address to listen on
+    /// IP address to listen on
     #[arg(long, default_value = "0.0.0.0", value_name = "ADDRESS")]
     bind: IpAddr,
-    /// Port of the BookKeeper protocol; 0 takes any free one
+    /// Port for the BookKeeper protocol; 0 picks a free port
     #[arg(long, default_value_t = 3181)]
     port: u16,
-    /// Port of the gRPC control service; 0 takes any free one [default: not served]
+    /// Port for the gRPC control service; 0 picks a free port [default: off]
     #[arg(long, value_name = "PORT")]
     grpc_port: Option<u16>,
-    /// Port of metrics and state over HTTP; 0 takes any free one
+    /// HTTP port for metrics and status; 0 picks a free port
     #[arg(long, default_value_t = 8000)]
     http_port: u16,
-    /// host:port that others dial; the bookie is known by it for ever when its directories are new [default: this machine's
-    /// address towards the metadata store, where --bind names none]
+    /// Address that brokers and other bookies connect to; without --bookie-id, it becomes the permanent id of
+    /// a new bookie [default: the --bind address; if that is a wildcard, the local address that routes to the
+    /// metadata store]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Name of a bookie whose directories are new; for ever, whatever its address [default: its address]
+    /// Permanent id of a bookie that starts with empty directories; the id stays the same if the address
+    /// changes [default: the advertised address]
     #[arg(long, value_name = "NAME")]
     bookie_id: Option<BookieId>,
-    /// Where it stands, for spreading copies: /rack or /region/rack; what operators record in /bookies wins
+    /// Location for rack-aware replica placement: /rack or /region/rack; a rack that an operator records in
+    /// /bookies (`admin bookies set-bookie-rack`) takes precedence
     #[arg(long, value_name = "RACK")]
     rack: Option<String>,
-    /// Seconds after which a process that vanished is no longer announced
+    /// Time in seconds after which the registration of a crashed or unreachable bookie expires in the
+    /// metadata store
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
     session_timeout: u64,
-    /// Take no part in noticing lost bookies and copying what they held; nor compare and mend what this one holds, nor turn
-    /// read-only when it is drained
+    /// Disable auto-recovery in this process: it does not detect lost bookies, re-replicate their ledgers,
+    /// run integrity checks on its own data, or become read-only when it is drained
     #[arg(long)]
     no_auto_recovery: bool,
-    /// Seconds that a bookie may be away before its copies count as lost; those of the elected auditor count, so give all the same
+    /// Time in seconds that a bookie may be unavailable before its ledgers are re-replicated; the elected
+    /// auditor's value applies, so use the same value on all bookies
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
     lost_bookie_delay: u64,
-    /// Seconds that the writer of an open ledger has to leave a lost bookie before its ledger is taken from it, if
-    /// there are bookies for its next one
+    /// Time in seconds that the writer of an open ledger has to replace a lost bookie; after that the ledger
+    /// is fenced, provided that enough bookies exist for the writer's next ledger
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
     open_ledger_grace: u64,
-    /// Bytes a second that this process copies at most to make up for lost copies; 0: no limit
+    /// Maximum rate at which this process copies data for re-replication, in bytes per second; 0 means no
+    /// limit
     #[arg(long, default_value_t = 64 << 20, value_name = "BYTES")]
     copy_rate: u64,
-    /// Seconds between two comparisons of what this bookie holds with what it should hold; 0: never
+    /// Interval in seconds between integrity checks, which compare the entries that this bookie stores with
+    /// those that it should store; 0 disables the checks
     #[arg(long, default_value_t = 86_400, value_name = "SECONDS")]
     integrity_interval: u64,
     #[command(flatten)]
@@ -80,13 +89,13 @@ pub(super) struct Args {
     security: security::Args,
 }
 
-/// Starts the bookie, prints the ready line, and serves until a signal or a failure.
+/// Starts the bookie, prints the ready line, and serves until a stop signal or a fatal error.
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let Some(journal_dir) = args.journal_dir else {
-        anyhow::bail!("a bookie needs --journal-dir DIR: where its journal lies");
+        anyhow::bail!("a bookie needs --journal-dir DIR, the directory for its journal");
     };
     if args.ledger_dir.is_empty() {
-        anyhow::bail!("a bookie needs --ledger-dir DIR[,DIR...]: where its ledgers lie");
+        anyhow::bail!("a bookie needs --ledger-dir DIR[,DIR...], the directories for its ledgers");
     }
     magnetar_common::telemetry::init();
     let mut signals = StopSignals::install()?;
@@ -116,7 +125,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     };
     let role = tokio::select! {
         started = Role::start(config) => started?,
-        // Nothing was promised to anybody yet, so there is nothing to drain.
+        // The bookie has not reported that it is ready, so there are no requests to drain.
         () = signals.received() => return Ok(()),
     };
     output::ready(&role.ready_line());

@@ -1,6 +1,6 @@
-//! The flags of a bookie that have a good default: devices, memory and rates.
+//! Declares a bookie's tuning flags: journal device, caches and background rates. All have good defaults.
 //!
-//! Called by: the serving role. Must never know: what a setting does inside; each flag is one field of the bookie's config.
+//! Each flag maps to one field of the bookie's config; this module does not interpret the values.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,51 +9,57 @@ use magnetar_bookie::{Config, JournalDevice};
 
 use crate::cli::units;
 
-/// See the module.
+/// The tuning flags of `magnetar bookie`.
 #[derive(Debug, clap::Args)]
 #[group(id = "tuning")]
 pub(super) struct Args {
-    /// How the journal is written: auto (the best that works on its disk), direct or buffered
+    /// I/O mode of the journal: auto (the best mode that the disk supports), direct or buffered
     #[arg(long, default_value_t = JournalDevice::Auto, value_name = "DEVICE")]
     journal_device: JournalDevice,
-    /// Size of a journal segment file, in bytes or with a unit
+    /// Size of each journal segment file, in bytes or with a unit
     #[arg(long, default_value = "64MiB", value_parser = units::bytes, value_name = "SIZE")]
     journal_segment: u64,
-    /// Journal written since the last checkpoint that starts a new one, in bytes or with a unit: more makes a restart longer
+    /// Amount of journal data since the last checkpoint that triggers the next checkpoint, in bytes or with a
+    /// unit; a larger value makes restarts slower
     #[arg(long, default_value = "256MiB", value_parser = units::bytes, value_name = "SIZE")]
     journal_limit: u64,
-    /// Memory for entries that are not yet in an entry log, in bytes or with a unit [default: 64MiB, less where there is less than
-    /// 2 GiB of memory]
+    /// Size of the write cache, which holds entries until they are flushed to an entry log, in bytes or with
+    /// a unit [default: 64MiB; smaller with less than 2 GiB of memory]
     #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
     write_cache: Option<u64>,
-    /// Memory for entries read ahead of those who read a ledger in order, in bytes or with a unit; 0 keeps nothing [default:
-    /// 64MiB, less where there is less than 2 GiB of memory]
+    /// Size of the read-ahead cache for sequential readers, in bytes or with a unit; 0 disables the cache
+    /// [default: 64MiB; smaller with less than 2 GiB of memory]
     #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
     read_cache: Option<u64>,
-    /// Free space of a disk, in bytes or with a unit, below which the bookie goes read-only; at most a tenth of the disk counts
+    /// Free disk space below which the bookie becomes read-only, in bytes or with a unit; capped at a tenth
+    /// of the disk's size
     #[arg(long, default_value = "512MiB", value_parser = units::bytes, value_name = "SIZE")]
     free_space_min: u64,
-    /// How often to look for deleted ledgers that nobody told of (ms, s, m, h)
+    /// Interval between garbage collection scans, which find deleted ledgers whose notification was missed
+    /// (ms, s, m, h)
     #[arg(long, default_value = "15m", value_parser = units::duration, value_name = "TIME")]
     gc_interval: Duration,
-    /// Between the two looks that must both find a ledger gone before its entries are dropped (ms, s, m, h)
+    /// Delay between the two checks that must both find a ledger deleted before its entries are dropped (ms,
+    /// s, m, h)
     #[arg(long, default_value = "30s", value_parser = units::duration, value_name = "TIME")]
     gc_grace: Duration,
-    /// Entry logs of which a smaller share is live are rewritten, 0 to 1
+    /// An entry log is compacted when its fraction of live data falls below this ratio, 0 to 1
     #[arg(long, default_value_t = 0.8, value_name = "SHARE")]
     compaction_live_ratio: f64,
-    /// Bytes a second that rewriting entry logs may copy, plain or with a unit; 0 never rewrites
+    /// Maximum rate of entry log compaction, in bytes per second, with an optional unit; 0 disables
+    /// compaction
     #[arg(long, default_value = "64MiB", value_parser = units::bytes, value_name = "RATE")]
     compaction_rate: u64,
-    /// Bytes a second of stored entries that are verified in the background, plain or with a unit; 0 verifies nothing
+    /// Rate at which stored entries are verified in the background, in bytes per second, with an optional
+    /// unit; 0 disables scrubbing
     #[arg(long, default_value = "4MiB", value_parser = units::bytes, value_name = "RATE")]
     scrub_rate: u64,
 }
 
 impl Args {
-    /// The config of a bookie over these directories.
+    /// Returns the config of a bookie that uses these directories.
     pub(super) fn config(self, journal_dir: PathBuf, ledger_dirs: Vec<PathBuf>) -> Config {
-        // Too large for this machine: the bookie's own check refuses it.
+        // A size that overflows `usize` saturates, and the bookie's config validation then rejects it.
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let defaults = Config::new(journal_dir, ledger_dirs);
         Config {
@@ -91,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn without_flags_everything_is_as_the_bookie_has_it_by_default() {
+    fn flag_defaults_equal_the_defaults_of_the_bookie_config() {
         let defaults = Config::new("/j".into(), vec!["/l".into()]);
         assert_eq!(format!("{:?}", config("x")), format!("{defaults:?}"));
     }

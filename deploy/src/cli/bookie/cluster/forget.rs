@@ -1,17 +1,17 @@
-//! `magnetar bookie forget`: removes the identity of a bookie that is gone for good.
+//! Implements `magnetar bookie forget`, which removes the identity of a permanently removed bookie.
 
 use std::process::ExitCode;
 
 use magnetar_ledger::replication::drain::{self, ForgetError};
 use magnetar_proto::bookkeeper::BookieId;
 
-use super::{connect, say};
+use super::{connect, print_line};
 use crate::cli::metadata;
 
 /// Flags of `magnetar bookie forget`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
-    /// The bookie, by its id
+    /// Id of the bookie
     bookie: BookieId,
     #[command(flatten)]
     metadata: metadata::Args,
@@ -21,10 +21,11 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     let (store, env) = connect(args.metadata).await?;
     let bookie = args.bookie;
     match drain::forget(&store, &env.clock, &bookie).await {
-        Ok(()) => say(&format!("bookie {bookie} is forgotten")),
+        Ok(()) => print_line(&format!("bookie {bookie} is forgotten")),
         Err(error @ ForgetError::Needed { .. }) => anyhow::bail!(
-            "{error}; where no other bookie is left to take the copies, start another one, or bring this one back: if its disk \
-             is lost, with empty directories after `magnetar bookie readmit {bookie}`"
+            "{error}; if no other bookie can take its replicas, start another bookie or restart this one. \
+             If its disk is lost, run `magnetar bookie readmit {bookie}` and start it with empty \
+             directories"
         ),
         Err(error) => return Err(error.into()),
     }

@@ -1,7 +1,7 @@
-//! The tools for a bookie's place in its cluster: they work on the metadata store, wherever they run.
+//! Implements the `magnetar bookie` tools for cluster membership. They use only the metadata store, so they
+//! run on any machine.
 //!
-//! Called by: `magnetar bookie`.
-//! Must never know: how copies are made; that is `magnetar_ledger::replication`.
+//! Re-replication itself is implemented in `magnetar_ledger::replication`.
 
 pub(super) mod drain;
 pub(super) mod forget;
@@ -13,20 +13,22 @@ use magnetar_common::{Environment, layout};
 
 use crate::cli::metadata;
 
-/// The store that the flags name, which must be a cluster's: in another one nothing is lost, drained or known.
+/// Connects to the metadata store. Fails if the store contains no cluster, because the tools would otherwise
+/// report misleading empty results.
 async fn connect(args: metadata::Args) -> anyhow::Result<(SharedMetadata, Environment)> {
     let env = Environment::system();
     let settings = crate::metadata::Settings::from(args);
     let store = crate::metadata::connect(&settings, "bookie tool", &env).await?;
     anyhow::ensure!(
         store.get(layout::INSTANCE_ID).await?.is_some(),
-        "the metadata store {} holds no cluster: name the one that the bookies use with --metadata",
+        "the metadata store {} holds no cluster; set --metadata to the store that the bookies use",
         settings.address()
     );
     Ok((store, env))
 }
 
-/// Writes a line. Who has closed the pipe wants no more; the exit code still counts.
-fn say(line: &str) {
+/// Prints a line. A write error, such as a closed pipe, is ignored so that the tool still returns its own
+/// exit code.
+fn print_line(line: &str) {
     let _ = crate::output::print(line);
 }

@@ -1,20 +1,20 @@
-//! `magnetar bookie readmit`: lets a bookie whose disk is lost back into its place.
+//! Implements `magnetar bookie readmit`, which allows a bookie that lost its disk to rejoin the cluster.
 
 use std::process::ExitCode;
 
 use magnetar_ledger::replication::readmission::{self, AtStake};
 use magnetar_proto::bookkeeper::BookieId;
 
-use super::{connect, say};
+use super::{connect, print_line};
 use crate::cli::metadata;
 
-/// Ledgers shown of those that may lack entries for good.
+/// Maximum number of ledger ids listed in the warning about possible data loss.
 const EXAMPLES: usize = 10;
 
 /// Flags of `magnetar bookie readmit`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
-    /// The bookie, by its id
+    /// Id of the bookie
     bookie: BookieId,
     #[command(flatten)]
     metadata: metadata::Args,
@@ -24,13 +24,13 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     let (store, env) = connect(args.metadata).await?;
     let bookie = args.bookie;
     readmission::allow(&store, &bookie).await?;
-    say(&format!(
-        "bookie {bookie} may come back with empty directories: start it; `magnetar bookie under-replicated` tells what it still \
-         lacks"
+    print_line(&format!(
+        "bookie {bookie} may rejoin with empty directories; start it, and follow its re-replication with \
+         `magnetar bookie under-replicated`"
     ));
     let at_stake = readmission::at_stake(&store, &env.clock, &[bookie].into()).await?;
     if !at_stake.is_nothing() {
-        say(&warning(&at_stake));
+        print_line(&warning(&at_stake));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -38,12 +38,13 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
 fn warning(at_stake: &AtStake) -> String {
     let examples: Vec<String> = at_stake.ledgers.iter().take(EXAMPLES).map(ToString::to_string).collect();
     let mut line = format!(
-        "{} ledgers may have had entries on it alone, which are lost unless its data can be brought back: {}",
+        "{} ledgers may have had entries only on this bookie; those entries are lost unless its data is \
+         restored: {}",
         at_stake.ledgers.len(),
         examples.join(", ")
     );
     if at_stake.unreadable > 0 {
-        line.push_str(&format!("; the records of {} ledgers cannot be understood", at_stake.unreadable));
+        line.push_str(&format!("; the metadata of {} ledgers cannot be parsed", at_stake.unreadable));
     }
     line
 }
@@ -54,13 +55,13 @@ mod tests {
     use magnetar_proto::ids::LedgerId;
 
     #[test]
-    fn what_cannot_come_back_is_told_by_a_few_examples() {
+    fn the_data_loss_warning_lists_a_few_ledgers() {
         let at_stake = AtStake { ledgers: (0..12).map(LedgerId).collect(), unreadable: 2 };
         let line = warning(&at_stake);
         assert!(
             line.starts_with("12 ledgers") && line.contains(": 0, 1, 2") && !line.contains("10,"),
             "{line}"
         );
-        assert!(line.ends_with("the records of 2 ledgers cannot be understood"), "{line}");
+        assert!(line.ends_with("the metadata of 2 ledgers cannot be parsed"), "{line}");
     }
 }

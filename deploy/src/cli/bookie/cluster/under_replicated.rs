@@ -1,11 +1,11 @@
-//! `magnetar bookie under-replicated`: which ledgers lack copies.
+//! Implements `magnetar bookie under-replicated`, which lists the ledgers that are missing replicas.
 
 use std::process::ExitCode;
 
 use magnetar_ledger::replication::{Status, status};
 use serde_json::{Value, json};
 
-use super::{connect, say};
+use super::{connect, print_line};
 use crate::cli::metadata;
 
 /// Flags of `magnetar bookie under-replicated`.
@@ -13,7 +13,7 @@ use crate::cli::metadata;
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
     metadata: metadata::Args,
-    /// Write one JSON object, for programs
+    /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -22,8 +22,8 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     let (store, _) = connect(args.metadata).await?;
     let status = status(&store).await?;
     match args.json {
-        true => say(&object(&status).to_string()),
-        false => lines(&status).iter().for_each(|line| say(line)),
+        true => print_line(&object(&status).to_string()),
+        false => lines(&status).iter().for_each(|line| print_line(line)),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -36,11 +36,11 @@ fn lines(status: &Status) -> Vec<String> {
     if status.disabled {
         lines.push("re-replication is disabled".to_owned());
     }
-    lines.extend(status.draining.iter().map(|bookie| format!("being emptied: {bookie}")));
+    lines.extend(status.draining.iter().map(|bookie| format!("draining: {bookie}")));
     lines.push(format!("under-replicated ledgers: {}", status.marked.len()));
     for (ledger, mark) in &status.marked {
         let replicas: Vec<&str> = mark.replicas.iter().map(String::as_str).collect();
-        lines.push(format!("ledger {ledger}: copies of {}", replicas.join(", ")));
+        lines.push(format!("ledger {ledger}: missing replicas on {}", replicas.join(", ")));
     }
     lines
 }
@@ -70,7 +70,7 @@ mod tests {
     use magnetar_proto::ids::LedgerId;
 
     #[test]
-    fn what_lacks_copies_is_told_to_people_and_programs() {
+    fn under_replicated_ledgers_are_reported_as_text_and_json() {
         let mark = Mark { replicas: ["b:1".to_owned()].into(), ctime_ms: Some(5) };
         let status = Status {
             auditor: None,
@@ -82,7 +82,11 @@ mod tests {
         let lines = lines(&status);
         assert_eq!(
             lines[1..],
-            ["re-replication is disabled", "under-replicated ledgers: 1", "ledger 7: copies of b:1"]
+            [
+                "re-replication is disabled",
+                "under-replicated ledgers: 1",
+                "ledger 7: missing replicas on b:1"
+            ]
         );
         let ledger = json!({ "ledger": 7, "replicas": ["b:1"], "sinceMs": 5 });
         assert_eq!(object(&status)["underReplicated"], json!([ledger]));

@@ -1,4 +1,4 @@
-//! `magnetar bookie inspect`: what is in a bookie's directories.
+//! Implements `magnetar bookie inspect`, which shows the contents of a bookie's directories.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,17 +10,17 @@ use magnetar_bookie::offline::{
 use magnetar_proto::ids::LedgerId;
 
 use super::table::{cell, table};
-use super::{Common, failed, say, say_json};
+use super::{Common, failed, print_json, print_line};
 
 /// Flags of `magnetar bookie inspect`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
     common: Common,
-    /// Tell what the files hold of this ledger instead
+    /// Show only the stored state and entries of this ledger
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     ledger: Option<u64>,
-    /// Tell what this file of the directories holds instead: its path, or its name
+    /// Show only the contents of this file, given by path or by name
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -37,24 +37,24 @@ fn inspect(args: &Args) -> Result<(), OfflineError> {
     let lines = if let Some(ledger) = args.ledger {
         let found = offline::inspect_ledger(&storage, &dirs, LedgerId(ledger))?;
         if json {
-            say_json(&found);
+            print_json(&found);
         }
         ledger_lines(&found)
     } else if let Some(file) = &args.file {
         let found = offline::inspect_file(&storage, &dirs, file)?;
         if json {
-            say_json(&found);
+            print_json(&found);
         }
         file_lines(&found)
     } else {
         let found = offline::inspect(&storage, &dirs)?;
         if json {
-            say_json(&found);
+            print_json(&found);
         }
         inventory_lines(&found)
     };
     if !json {
-        lines.iter().for_each(|line| say(line));
+        lines.iter().for_each(|line| print_line(line));
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ fn inspect(args: &Args) -> Result<(), OfflineError> {
 fn inventory_lines(found: &Inventory) -> Vec<String> {
     let mut lines = vec![format!("instance {}", found.instance)];
     if let Some(dir) = &found.in_use {
-        lines.push(format!("a bookie runs on {}: what follows may be changing", dir.display()));
+        lines.push(format!("a running bookie is using {}; the data below may be changing", dir.display()));
     }
     lines.push(String::new());
     lines.extend(identity_lines(&found.identities));
@@ -179,7 +179,7 @@ fn log_lines(found: &[LogState]) -> Vec<String> {
     let row = |log: &LogState| {
         let problem = match (&log.problem, log.named) {
             (Some(problem), _) => problem.clone(),
-            (None, false) => "no checkpoint names it".to_owned(),
+            (None, false) => "not referenced by any checkpoint".to_owned(),
             (None, true) => "-".to_owned(),
         };
         vec![
@@ -222,13 +222,15 @@ fn ledger_lines(found: &LedgerState) -> Vec<String> {
         format!("entries: {}, the last one {}", found.entries, cell(found.last_entry)),
         format!("only in the journal: {}", ranges(&found.in_journal)),
     ];
-    lines.extend(found.unreadable.iter().map(|what| format!("cannot be read, and may hold more: {what}")));
+    lines.extend(
+        found.unreadable.iter().map(|what| format!("unreadable, and may contain more entries: {what}")),
+    );
     lines.push(String::new());
     lines.extend(run_lines(&found.runs));
     lines
 }
 
-/// Ascending numbers, consecutive ones joined.
+/// Formats ascending numbers as a list in which consecutive numbers are joined into ranges, such as `1-3, 7`.
 fn ranges(numbers: &[u64]) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {

@@ -1,7 +1,6 @@
-//! The tools for a stopped bookie's directories: their flags, and how their results are written.
+//! Declares the flags and output of the `magnetar bookie` tools that work on a stopped bookie's directories.
 //!
-//! Called by: `magnetar bookie`.
-//! Must never know: what a file holds; that is `magnetar_bookie::offline`.
+//! File formats are handled by `magnetar_bookie::offline`.
 
 pub(super) mod inspect;
 pub(super) mod repair;
@@ -18,16 +17,16 @@ use serde::Serialize;
 
 use crate::output;
 
-/// Nothing could be said or done.
+/// Exit code of a tool that could not complete its work.
 const FAILED: u8 = 2;
 
-/// Where the bookie's files are, and how to write what is found.
+/// Flags shared by the offline tools: the bookie's directories and the output format.
 #[derive(Debug, clap::Args)]
 pub(super) struct Common {
-    /// Directory of the journal
+    /// Journal directory of the bookie
     #[arg(long, value_name = "DIR", env = "MAGNETAR_BOOKIE_JOURNAL_DIR")]
     journal_dir: PathBuf,
-    /// Directories of the ledgers, in the order that the bookie is configured with
+    /// Ledger directories of the bookie, comma-separated, in the order in which the bookie is configured
     #[arg(
         long,
         value_name = "DIR",
@@ -36,7 +35,7 @@ pub(super) struct Common {
         env = "MAGNETAR_BOOKIE_LEDGER_DIR"
     )]
     ledger_dir: Vec<PathBuf>,
-    /// How to write it: a table, or JSON for programs
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
@@ -61,20 +60,21 @@ impl Common {
     }
 }
 
-/// Writes a line. Who has closed the pipe wants no more; the exit code still counts.
-fn say(line: &str) {
+/// Prints a line. A write error, such as a closed pipe, is ignored so that the tool still returns its own
+/// exit code.
+fn print_line(line: &str) {
     let _ = output::print(line);
 }
 
-/// Writes a value as one line of JSON.
-fn say_json(value: &impl Serialize) {
+/// Prints a value as one line of JSON.
+fn print_json(value: &impl Serialize) {
     match serde_json::to_string(value) {
-        Ok(line) => say(&line),
-        Err(error) => output::error(&format!("a result cannot be written as JSON: {error}")),
+        Ok(line) => print_line(&line),
+        Err(error) => output::error(&format!("cannot serialize a result as JSON: {error}")),
     }
 }
 
-/// Reports why a tool could not do its work.
+/// Prints the error that stopped a tool and returns exit code 2.
 fn failed(error: &OfflineError) -> ExitCode {
     output::error(&error.to_string());
     ExitCode::from(FAILED)

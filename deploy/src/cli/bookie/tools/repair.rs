@@ -1,4 +1,4 @@
-//! `magnetar bookie repair`: mends what can be mended.
+//! Implements `magnetar bookie repair`, which repairs damaged files of a stopped bookie.
 
 use std::process::ExitCode;
 
@@ -6,17 +6,17 @@ use magnetar_bookie::offline::{self, Repair, Repaired, Step};
 use serde_json::json;
 
 use super::verify::text as finding_text;
-use super::{Common, failed, say, say_json};
+use super::{Common, failed, print_json, print_line};
 
 /// Flags of `magnetar bookie repair`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
     common: Common,
-    /// Write; without it the steps are only told
+    /// Apply the repairs; without this flag, the steps are only printed
     #[arg(long)]
     write: bool,
-    /// Give up what is lost and cannot be named: the bookie will say that it never had it
+    /// Accept the loss of entries whose ids cannot be determined; the bookie will report them as never stored
     #[arg(long)]
     accept_loss: bool,
 }
@@ -24,13 +24,13 @@ pub(in crate::cli::bookie) struct Args {
 pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
     let json = args.common.json();
     let how = Repair { write: args.write, accept_loss: args.accept_loss };
-    let mut tell = |step: Step| if json { say_json(&step) } else { say(&text(&step, args.write)) };
-    match offline::repair(&args.common.storage(), &args.common.dirs(), how, &mut tell) {
+    let mut report = |step: Step| if json { print_json(&step) } else { print_line(&text(&step, args.write)) };
+    match offline::repair(&args.common.storage(), &args.common.dirs(), how, &mut report) {
         Ok(repaired) => {
             if json {
-                say_json(&json!({ "repaired": repaired }));
+                print_json(&json!({ "repaired": repaired }));
             } else {
-                say(&summary(&repaired));
+                print_line(&summary(&repaired));
             }
             code(&repaired)
         }
@@ -47,32 +47,36 @@ fn text(step: &Step, write: bool) -> String {
     let doing = if write { "write" } else { "would write" };
     match step {
         Step::RewriteLog { file, damaged_kept_as, entries, unreadable } => format!(
-            "{doing}: {} anew from {entries} whole entries ({unreadable} stay unreadable); the damaged file is kept as {}",
+            "{doing}: {}, rebuilt from {entries} intact entries ({unreadable} remain unreadable); the \
+             damaged file is kept as {}",
             file.display(),
             damaged_kept_as.display()
         ),
         Step::RewriteSegmentHeader { file, first_sequence } => {
-            format!("{doing}: the header of {}, whose records begin with {first_sequence}", file.display())
+            format!(
+                "{doing}: the header of {}, whose first record has sequence number {first_sequence}",
+                file.display()
+            )
         }
         Step::RewriteStamp { file } => format!("{doing}: the identity stamp {}", file.display()),
         Step::RewriteCheckpoint { file } => {
-            format!("{doing}: the copy of the checkpoint {}, from one that is whole", file.display())
+            format!("{doing}: the checkpoint copy {}, restored from an intact copy", file.display())
         }
         Step::DropLog { file } => {
-            format!("{doing}: a checkpoint without {}, which does not exist", file.display())
+            format!("{doing}: a checkpoint without the missing entry log {}", file.display())
         }
         Step::AcceptLoss { file } => {
-            format!("{doing}: {} without the mark that acknowledged records are missing", file.display())
+            format!("{doing}: {} without the flag that marks acknowledged records as missing", file.display())
         }
-        Step::Unsaved(finding) => format!("lost here: {}", finding_text(finding)),
-        Step::Refused { file, reason } => format!("left alone: {}: {reason}", file.display()),
+        Step::Unsaved(finding) => format!("unrecoverable on this bookie: {}", finding_text(finding)),
+        Step::Refused { file, reason } => format!("skipped: {}: {reason}", file.display()),
     }
 }
 
 fn summary(repaired: &Repaired) -> String {
-    let done = if repaired.written { "written anew" } else { "to be written anew (use --write)" };
+    let done = if repaired.written { "rewritten" } else { "to be rewritten (use --write)" };
     format!(
-        "{} files {done}, {} places that no repair brings back, {} files left alone",
+        "{} files {done}, {} unrecoverable locations, {} files skipped",
         repaired.files, repaired.unsaved, repaired.refused
     )
 }

@@ -1,6 +1,6 @@
-//! Columns for eyes: each as wide as its widest cell.
+//! Formats text tables in which each column is as wide as its widest cell.
 
-/// The lines of a table with a head; numbers should come as they are to be read.
+/// Returns the lines of a table with an upper-case header row. The caller formats numbers.
 pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let mut widths: Vec<usize> = head.iter().map(|cell| cell.len()).collect();
     for row in rows {
@@ -17,7 +17,7 @@ fn line(row: &[String], widths: &[usize]) -> String {
     cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
 }
 
-/// A value that may be absent.
+/// Formats an optional value as a cell, with `-` for `None`.
 pub(super) fn cell<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

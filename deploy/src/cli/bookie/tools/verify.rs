@@ -1,11 +1,11 @@
-//! `magnetar bookie verify`: whether everything is as it was written.
+//! Implements `magnetar bookie verify`, which checks all checksums of a stopped bookie.
 
 use std::process::ExitCode;
 
 use magnetar_bookie::offline::{self, Finding, Verified, Weight};
 use serde_json::json;
 
-use super::{Common, FAILED, failed, say, say_json};
+use super::{Common, FAILED, failed, print_json, print_line};
 
 /// Flags of `magnetar bookie verify`.
 #[derive(Debug, clap::Args)]
@@ -16,13 +16,13 @@ pub(in crate::cli::bookie) struct Args {
 
 pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
     let json = args.common.json();
-    let mut find = |finding: Finding| if json { say_json(&finding) } else { say(&text(&finding)) };
+    let mut find = |finding: Finding| if json { print_json(&finding) } else { print_line(&text(&finding)) };
     match offline::verify(&args.common.storage(), &args.common.dirs(), &mut find) {
         Ok(verified) => {
             if json {
-                say_json(&json!({ "verified": verified }));
+                print_json(&json!({ "verified": verified }));
             } else {
-                say(&summary(&verified));
+                print_line(&summary(&verified));
             }
             code(&verified)
         }
@@ -38,12 +38,12 @@ fn code(verified: &Verified) -> ExitCode {
     }
 }
 
-/// A finding as one line: what, where, whose.
+/// Formats a finding as one line: severity, file and offset, affected ledger and entry, and details.
 pub(super) fn text(finding: &Finding) -> String {
     let weight = match finding.weight {
         Weight::Note => "note",
         Weight::Damage => "damage",
-        Weight::CannotTell => "cannot tell",
+        Weight::CannotTell => "unverifiable",
     };
     let mut line = format!("{weight}: {}", finding.file.display());
     if let Some(offset) = finding.offset {
@@ -62,7 +62,8 @@ pub(super) fn text(finding: &Finding) -> String {
 
 fn summary(verified: &Verified) -> String {
     format!(
-        "checked {} journal segments with {} records, {} entry logs with {} entries, {} bytes: {} damaged, {} cannot be told, {} notes",
+        "checked {} journal segments with {} records, {} entry logs with {} entries, {} bytes: {} damaged, \
+         {} unverifiable, {} notes",
         verified.segments,
         verified.records,
         verified.logs,
