@@ -1,9 +1,13 @@
-//! The storage of one topic: its managed ledger and its cursors.
+//! Stores one topic: its managed ledger and its cursors.
 //!
-//! The topic crate calls it. It must never know what an entry means, or who produces and consumes it.
+//! The topic crate calls this crate, which must never know what an entry means, or which clients produce and
+//! consume it.
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 pub mod cursor;
+pub mod failure_log;
 pub mod managed_ledger;
-pub mod trouble;
+
+pub use failure_log as trouble;

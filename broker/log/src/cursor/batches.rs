@@ -1,4 +1,4 @@
-//! Partly acknowledged batches.
+//! Tracks the batches in which only some messages are acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,24 +7,25 @@ use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use crate::managed_ledger::MarkDelete;
 
-/// Limit for the size of the bit sets in a record, in bytes: over a million batches of 64 messages. Beyond it
-/// acknowledgements are refused, never forgotten.
+/// Maximum encoded size of a cursor's batch bit sets, in bytes. Fits over a million batches of 64 messages.
+/// Beyond the limit, new partial acknowledgements are rejected; existing ones are never dropped.
 const MAX_BYTES: usize = 64 << 20;
 
-/// What a partial acknowledgement of a batch did.
+/// The result of acknowledging some messages of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Narrowed {
+pub(super) enum BatchAck {
     /// No message was newly acknowledged.
     Unchanged,
-    /// So many messages were, and some remain.
+    /// This number of messages was newly acknowledged, and some remain unacknowledged.
     Some(u32),
-    /// No message remains.
+    /// All messages of the batch are acknowledged.
     All,
-    /// There is no room to remember it: nothing was acknowledged.
+    /// Tracking this batch would exceed [`MAX_BYTES`], so nothing was acknowledged.
     Refused,
 }
 
-/// The messages of a batch that are not acknowledged; most batches have 64 at most.
+/// The unacknowledged messages of a batch, one bit each. Most batches have at most 64 messages and need no
+/// allocation.
 #[derive(Clone, Debug, PartialEq)]
 enum BitSet {
     Word(u64),
@@ -46,18 +47,20 @@ impl BitSet {
         }
     }
 
-    /// At most this much of a record: tags, lengths and position, and each word as a varint of up to 10 bytes.
+    /// Returns an upper bound for the encoded size of this set: tags, lengths and position, plus each word as
+    /// a varint of up to 10 bytes.
     fn bytes(&self) -> usize {
         32 + 11 * self.words().len()
     }
 }
 
-/// Bit sets by entry: a set bit is a message that is still unacknowledged. None is empty, and none ends in a zero word.
-/// Cloning is cheap: a clone shares the sets of each ledger until one of the two changes there.
+/// The bit sets of partly acknowledged batches, by position. A set bit is a message that is still
+/// unacknowledged. No set is empty or ends in a zero word. Cloning is cheap, because the sets of each ledger
+/// are copied on write.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Batches {
     ledgers: BTreeMap<LedgerId, Arc<BTreeMap<EntryId, BitSet>>>,
-    /// Sum of [`BitSet::bytes`].
+    /// Sum of [`BitSet::bytes`] over all sets.
     bytes: usize,
 }
 
@@ -70,22 +73,23 @@ impl Batches {
         self.ledgers.is_empty()
     }
 
-    /// The highest position of them.
+    /// Returns the position of the newest partly acknowledged batch.
     pub(super) fn last(&self) -> Option<Position> {
         let (ledger_id, sets) = self.ledgers.last_key_value()?;
         Some(Position::new(*ledger_id, *sets.last_key_value()?.0))
     }
 
-    /// Lowest position first.
+    /// Iterates over the batches and their bit sets in ascending order of position.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Position, &[u64])> {
         self.ledgers.iter().flat_map(|(ledger_id, sets)| {
             sets.iter().map(|(entry_id, set)| (Position::new(*ledger_id, *entry_id), set.words()))
         })
     }
 
-    /// Keeps only the messages in `remaining` unacknowledged. `size` is the number of messages, of which all were
-    /// unacknowledged if nothing is known of the batch. When all are done, the batch is forgotten here.
-    pub(super) fn narrow(&mut self, position: Position, remaining: &[u64], size: u32) -> Narrowed {
+    /// Acknowledges all messages of a batch except those set in `remaining`. `size` is the number of messages
+    /// in the batch; an untracked batch starts with all of them unacknowledged. A fully acknowledged batch is
+    /// removed.
+    pub(super) fn acknowledge(&mut self, position: Position, remaining: &[u64], size: u32) -> BatchAck {
         let known = self.get(position);
         let before = known.map_or(size, count);
         let mut narrowed: Vec<u64> = match known {
@@ -96,20 +100,21 @@ impl Batches {
         let after = count(&narrowed);
         if after == 0 {
             self.remove(position);
-            return Narrowed::All;
+            return BatchAck::All;
         }
         if after >= before {
-            return Narrowed::Unchanged;
+            return BatchAck::Unchanged;
         }
         let set = BitSet::new(&narrowed);
         if known.is_none() && self.bytes + set.bytes() > MAX_BYTES {
-            return Narrowed::Refused;
+            return BatchAck::Refused;
         }
         self.put(position, set);
-        Narrowed::Some(before - after)
+        BatchAck::Some(before - after)
     }
 
-    /// As read from a snapshot. What was durable is kept, whatever room it takes.
+    /// Inserts a bit set that was read from a snapshot. Ignores [`MAX_BYTES`], because persisted
+    /// acknowledgements must be kept.
     pub(super) fn restore(&mut self, position: Position, mut set: Vec<u64>) {
         trim(&mut set);
         if !set.is_empty() {
@@ -129,7 +134,7 @@ impl Batches {
         }
     }
 
-    /// Forgets everything at or before the mark.
+    /// Removes all batches at or before the mark-delete position.
     pub(super) fn remove_through(&mut self, mark: MarkDelete) {
         while let Some((ledger_id, sets)) = self.ledgers.first_key_value() {
             let Some(entry_id) = sets.keys().next() else { break };
@@ -153,7 +158,7 @@ impl Batches {
     }
 }
 
-/// The words of a set with the lowest `size` bits set.
+/// Returns the words of a bit set in which the lowest `size` bits are set.
 fn full_words(size: u32) -> impl Iterator<Item = u64> {
     let rest = size % 64;
     std::iter::repeat_n(u64::MAX, (size / 64) as usize).chain((rest > 0).then(|| (1 << rest) - 1))
@@ -178,36 +183,36 @@ mod tests {
     #[test]
     fn a_batch_is_done_when_every_message_was_acknowledged_in_any_order() {
         let mut batches = Batches::default();
-        assert_eq!(batches.narrow(AT, &[0b1011], 4), Narrowed::Some(1));
-        assert_eq!(batches.narrow(AT, &[0b1111], 4), Narrowed::Unchanged);
-        assert_eq!(batches.narrow(AT, &[0b1110], 4), Narrowed::Some(1));
+        assert_eq!(batches.acknowledge(AT, &[0b1011], 4), BatchAck::Some(1));
+        assert_eq!(batches.acknowledge(AT, &[0b1111], 4), BatchAck::Unchanged);
+        assert_eq!(batches.acknowledge(AT, &[0b1110], 4), BatchAck::Some(1));
         assert_eq!(batches.get(AT), Some(&[0b1010][..]));
-        assert_eq!(batches.narrow(AT, &[0b0101], 4), Narrowed::All);
+        assert_eq!(batches.acknowledge(AT, &[0b0101], 4), BatchAck::All);
         assert_eq!(batches, Batches::default());
     }
 
     #[test]
     fn missing_words_mean_acknowledged_and_bits_beyond_the_batch_mean_nothing() {
         let mut batches = Batches::default();
-        assert_eq!(batches.narrow(AT, &[u64::MAX], 70), Narrowed::Some(6));
-        assert_eq!(batches.narrow(AT, &[], 70), Narrowed::All);
-        assert_eq!(batches.narrow(AT, &[u64::MAX, u64::MAX], 3), Narrowed::Unchanged);
+        assert_eq!(batches.acknowledge(AT, &[u64::MAX], 70), BatchAck::Some(6));
+        assert_eq!(batches.acknowledge(AT, &[], 70), BatchAck::All);
+        assert_eq!(batches.acknowledge(AT, &[u64::MAX, u64::MAX], 3), BatchAck::Unchanged);
     }
 
     #[test]
-    fn a_batch_too_many_is_refused_and_those_that_are_known_go_on() {
+    fn a_full_set_rejects_new_batches_and_still_updates_tracked_ones() {
         let mut batches = Batches::default();
         batches.restore(AT, vec![3; MAX_BYTES / 11]);
         let other = Position::new(LedgerId(2), EntryId(0));
-        assert_eq!(batches.narrow(other, &[1], 2), Narrowed::Refused);
+        assert_eq!(batches.acknowledge(other, &[1], 2), BatchAck::Refused);
         assert_eq!(batches.get(other), None);
-        assert_eq!(batches.narrow(other, &[], 2), Narrowed::All);
+        assert_eq!(batches.acknowledge(other, &[], 2), BatchAck::All);
         let known = vec![1; MAX_BYTES / 11];
-        assert!(matches!(batches.narrow(AT, &known, u32::MAX), Narrowed::Some(_)));
+        assert!(matches!(batches.acknowledge(AT, &known, u32::MAX), BatchAck::Some(_)));
     }
 
     #[test]
-    fn what_the_mark_passes_is_forgotten_and_a_clone_is_not_touched() {
+    fn batches_up_to_the_mark_are_removed_and_clones_are_unaffected() {
         let mut batches = Batches::default();
         let at = |ledger, entry| Position::new(LedgerId(ledger), EntryId(entry));
         for position in [at(1, 0), at(1, 7), at(2, 3), at(2, 4), at(5, 0)] {

@@ -11,9 +11,11 @@ use super::ranges::{AckedRange, AckedSet};
 use super::snapshot::Snapshot;
 use crate::managed_ledger::MarkDelete;
 
-/// Encodes one record. Acknowledged ranges are written in the shorter of Pulsar's two forms: for a
-/// subscription that acknowledges every other entry a bit an entry is shorter than a range. All in the same
-/// form: Pulsar ignores the bits if there are ranges.
+/// Encodes a snapshot as one cursor record.
+///
+/// Acknowledged ranges are written in the shorter of Pulsar's two forms, ranges or bit sets. Bit sets are
+/// shorter if a subscription acknowledges every other entry. A record never mixes the forms, because Pulsar
+/// ignores the bit sets if there are ranges.
 pub(super) fn encode(snapshot: &Snapshot) -> Bytes {
     let (ledger_id, entry_id) = snapshot.mark.to_wire();
     let (sparse, dense) = match is_dense(&snapshot.acked) {
@@ -34,10 +36,11 @@ pub(super) fn encode(snapshot: &Snapshot) -> Bytes {
     info.encode_to_vec().into()
 }
 
-/// Reads either form of the ranges that Pulsar writes.
+/// Decodes a cursor record. Accepts both of Pulsar's forms of acknowledged ranges.
 pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, String> {
     let info = wire::PositionInfo::decode(bytes).map_err(|error| error.to_string())?;
-    let mark = MarkDelete::from_wire(info.ledger_id, info.entry_id).ok_or("the mark-delete has no ledger")?;
+    let mark = MarkDelete::from_wire(info.ledger_id, info.entry_id)
+        .ok_or("the mark-delete position has a negative ledger id")?;
     let mut ranges = decode_ranges(&info.individual_deleted_messages)?;
     for ledger in &info.individual_deleted_message_ranges {
         ranges.extend(decode_bits(ledger)?);
@@ -58,8 +61,8 @@ pub(super) fn encode_ranges(ranges: impl Iterator<Item = AckedRange>) -> Vec<wir
         .collect()
 }
 
-/// A range that begins in an earlier ledger is taken from the beginning of the one it ends in: to forget an
-/// acknowledgement is allowed, to invent one is not.
+/// Decodes acknowledged ranges. A range that spans several ledgers is cut down to its last ledger, because
+/// losing an acknowledgement is safe and inventing one is not.
 pub(super) fn decode_ranges(ranges: &[wire::MessageRange]) -> Result<Vec<AckedRange>, String> {
     let mut decoded = Vec::with_capacity(ranges.len());
     for range in ranges {
@@ -105,17 +108,18 @@ pub(super) fn decode_properties(properties: Vec<wire::LongProperty>) -> Vec<(Str
 }
 
 fn position(wire: &wire::NestedPositionInfo) -> Result<Position, String> {
-    let ledger = LedgerId::from_wire(wire.ledger_id).ok_or("a position has no ledger")?;
-    let entry = EntryId::from_wire(wire.entry_id).ok_or("a position has no entry")?;
+    let ledger = LedgerId::from_wire(wire.ledger_id).ok_or("a position has a negative ledger id")?;
+    let entry = EntryId::from_wire(wire.entry_id).ok_or("a position has a negative entry id")?;
     Ok(Position::new(ledger, entry))
 }
 
-/// Approximate sizes in a record: of a range, of a word of zeros, and what any other word takes more.
+/// Approximate encoded sizes in bytes: one range, one bit set word of zeros, and the extra cost of a non-zero
+/// word.
 const RANGE_BYTES: u64 = 22;
 const ZERO_BYTES: u64 = 2;
 const WORD_BYTES: u64 = 9;
 
-/// Whether the ranges are shorter as words of bits, as far as their numbers tell.
+/// Estimates whether the acknowledged entries are shorter when encoded as bit sets than as ranges.
 fn is_dense(acked: &AckedSet) -> bool {
     let mut dense = 0_u64;
     for (_, entries, runs) in acked.ledgers() {
@@ -126,7 +130,8 @@ fn is_dense(acked: &AckedSet) -> bool {
     dense < acked.runs().saturating_mul(RANGE_BYTES)
 }
 
-/// The entries of one ledger as words of bits. Only for those of which [`is_dense`] has said so: their length is bounded.
+/// Encodes the acknowledged entries of one ledger as a bit set. Call this only if [`is_dense`] returned true,
+/// which bounds the length of the result.
 fn encode_bits(ledger_id: LedgerId, entries: &RoaringBitmap) -> Option<wire::LongListMap> {
     let mut values = vec![0_u64; (entries.max()? / 64) as usize + 1];
     for entry in entries {
@@ -137,7 +142,8 @@ fn encode_bits(ledger_id: LedgerId, entries: &RoaringBitmap) -> Option<wire::Lon
 }
 
 fn decode_bits(ledger: &wire::LongListMap) -> Result<Vec<AckedRange>, String> {
-    let ledger_id = LedgerId::from_wire(ledger.key).ok_or("a bit set of entries has no ledger")?;
+    let ledger_id = LedgerId::from_wire(ledger.key)
+        .ok_or("a bit set of acknowledged entries has a negative ledger id")?;
     let mut ranges = Vec::new();
     for (index, word) in ledger.values.iter().enumerate() {
         let mut left = *word as u64;
@@ -179,7 +185,7 @@ mod tests {
 
     #[test]
     fn many_short_ranges_take_a_bit_an_entry_and_all_of_them_survive() {
-        // A limit on the number of ranges once let a confirmed acknowledgement be forgotten.
+        // The number of ranges must not be capped, or confirmed acknowledgements would be lost.
         let ranges: Vec<_> = (0..25_000).map(|number| range(3, number * 2, number * 2)).collect();
         let snapshot = Snapshot {
             mark: MarkDelete::before(LedgerId(2)),
@@ -193,7 +199,7 @@ mod tests {
         let record = encode(&snapshot);
         assert!(record.len() < 150_000, "{} bytes", record.len());
         assert_eq!(decode(&record), Ok(snapshot));
-        // An Apache broker that took over read the ranges and forgot what stood in words beside them.
+        // An Apache broker ignores the bit sets if the record also has ranges, so the record must have none.
         let info = wire::PositionInfo::decode(record).unwrap();
         assert!(info.individual_deleted_messages.is_empty());
     }

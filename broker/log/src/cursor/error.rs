@@ -1,50 +1,52 @@
-//! Errors of cursors.
+//! Defines the error type of cursor operations.
 
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::LedgerError;
 
 use crate::managed_ledger::MlError;
 
-/// Why a cursor's operation failed.
+/// An error from a cursor operation.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CursorError {
-    /// Another owner has the cursor now: stop, and look up who owns the topic.
-    #[error("cursor {0} has a newer owner")]
+    /// Another broker has taken the cursor over. The caller must stop and look up the topic's owner.
+    #[error("cursor {0} is fenced because another broker has taken the topic over")]
     Fenced(String),
-    /// It exists already.
-    #[error("cursor {0} exists")]
+    /// The cursor already exists.
+    #[error("cursor {0} already exists")]
     Exists(String),
-    /// It does not exist.
+    /// The cursor does not exist.
     #[error("cursor {0} does not exist")]
     NotFound(String),
-    /// Its record cannot be understood.
-    #[error("the record of cursor {name} cannot be understood: {reason}")]
+    /// The cursor's stored state cannot be decoded.
+    #[error("the stored state of cursor {name} is corrupt: {reason}")]
     Corrupt {
-        /// Which cursor.
+        /// The name of the cursor.
         name: String,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
-    /// There is more to keep than an entry may hold. Nothing is confirmed until the oldest messages are acknowledged.
+    /// The cursor's state exceeds the maximum record size. No acknowledgement is confirmed until the oldest
+    /// messages are acknowledged, which shrinks the state.
     #[error(
-        "the acknowledgements of cursor {name} take {bytes} bytes, more than an entry may hold; acknowledge its oldest messages"
+        "the acknowledgements of cursor {name} take {bytes} bytes, which exceeds the maximum record size; \
+         acknowledge the subscription's oldest messages"
     )]
     TooLarge {
-        /// Which cursor.
+        /// The name of the cursor.
         name: String,
-        /// Size of the record.
+        /// Size of the encoded record, in bytes.
         bytes: usize,
     },
-    /// Its ledger failed: try again.
+    /// An operation on the cursor's ledger failed. The caller may retry.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
-    /// The metadata store failed: try again.
+    /// A metadata store operation failed. The caller may retry.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
 impl CursorError {
-    /// Whether trying again is of no use: the topic must be opened anew.
+    /// Returns whether the error is permanent, so that the topic must be reopened instead of retrying.
     pub fn is_final(&self) -> bool {
         match self {
             Self::Fenced(_) | Self::Exists(_) | Self::NotFound(_) | Self::Corrupt { .. } => true,

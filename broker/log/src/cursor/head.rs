@@ -1,4 +1,5 @@
-//! The head of a durable cursor: its record in the metadata store, Pulsar's `ManagedCursorInfo`.
+//! Encodes the head of a durable cursor, which is its record in the metadata store (Pulsar's
+//! `ManagedCursorInfo`).
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,20 @@ use super::codec;
 use super::snapshot::Snapshot;
 use crate::managed_ledger::MarkDelete;
 
-/// What the head says.
+/// A cursor's record in the metadata store.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Head {
-    /// The ledger whose last record is the state; `None`: the state is in `snapshot`.
+    /// The ledger whose last record holds the cursor's state, or `None` if the state is in `snapshot`.
     pub(super) ledger: Option<LedgerId>,
-    /// The state when the head was written. Used if the ledger cannot be read. Pulsar omits it if there is a
-    /// ledger.
+    /// The cursor's state when the head was written. It is the fallback if the ledger cannot be read. Pulsar
+    /// omits it if there is a ledger.
     pub(super) snapshot: Option<Snapshot>,
-    /// Properties of the subscription.
+    /// The properties of the subscription.
     pub(super) properties: BTreeMap<String, String>,
-    /// When it was written, ms since 1970.
+    /// Time at which the head was written, in ms since the Unix epoch.
     pub(super) last_active_ms: u64,
-    /// Since when the cursor had no consumer, if its owner closed it.
+    /// Time since which the cursor has had no consumer, in ms since the Unix epoch, if its owner recorded
+    /// that.
     pub(super) unused_since_ms: Option<u64>,
 }
 
@@ -31,7 +33,7 @@ impl Head {
     pub(super) fn encode(&self) -> Bytes {
         let snapshot = self.snapshot.as_ref();
         let mark = snapshot.map(|snapshot| snapshot.mark.to_wire());
-        // With a ledger, the mark alone is enough to fall back to.
+        // If a ledger holds the full state, the head stores only the mark-delete position as a fallback.
         let inline = snapshot.filter(|_| self.ledger.is_none());
         let info = wire::ManagedCursorInfo {
             cursors_ledger_id: self.ledger.map_or(-1, LedgerId::to_wire),
@@ -60,14 +62,14 @@ impl Head {
             None => None,
             Some(id) => Some(Snapshot {
                 mark: MarkDelete::from_wire(id, info.mark_delete_entry_id.unwrap_or(-1))
-                    .ok_or("the mark-delete has no ledger")?,
+                    .ok_or("the mark-delete position has a negative ledger id")?,
                 acked: codec::decode_ranges(&info.individual_deleted_messages)?.into_iter().collect(),
                 batches: codec::decode_batches(&info.batched_entry_deletion_index_info)?,
                 properties: codec::decode_properties(info.properties),
             }),
         };
         if ledger.is_none() && snapshot.is_none() {
-            return Err("there is neither a ledger nor a position".into());
+            return Err("the record has neither a cursor ledger nor a mark-delete position".into());
         }
         let properties =
             info.cursor_properties.into_iter().map(|property| (property.name, property.value)).collect();

@@ -1,8 +1,8 @@
-//! Cursors: what a subscription has acknowledged, and how that is made durable.
+//! Tracks what a subscription has acknowledged, and persists that state.
 //!
-//! Called by the topic. [`Cursor`] is the state, without IO; [`CursorStore`] writes snapshots of it. It must
-//! never know of consumers, dispatch or the wire: positions and bit sets come in, a mark-delete position
-//! comes out.
+//! The topic calls this module. [`Cursor`] is the in-memory state and does no IO; [`CursorStore`] writes
+//! snapshots of it. The module must never know about consumers, dispatch or the wire protocol: it takes
+//! positions and bit sets, and computes a mark-delete position.
 
 mod batches;
 mod codec;

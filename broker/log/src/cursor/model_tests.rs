@@ -1,4 +1,4 @@
-//! The cursor against the simplest thing that could be right: a set of acknowledged messages.
+//! Compares the cursor with a simple model, a plain set of acknowledged messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::managed_ledger::{LedgerInfo, LedgerList, LedgerState};
 
-/// Messages in every entry.
+/// Number of messages in every entry.
 const BATCH: u32 = 3;
 
 #[derive(Clone, Debug)]
@@ -30,9 +30,10 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Ledgers of these sizes with ids 0, 10, 20…, then an open one with the last size confirmed.
+/// Builds a list of ledgers with the given entry counts and the ids 0, 10, 20 and so on. The last ledger is
+/// open, and all its entries are confirmed.
 fn ledgers(sizes: &[u64]) -> (LedgerList, Vec<Position>) {
-    let (open, closed) = sizes.split_last().expect("there is a ledger");
+    let (open, closed) = sizes.split_last().expect("there is at least one ledger");
     let info = |entries| LedgerInfo::new(LedgerState::Closed { entries, size: entries, closed_at_ms: 1 });
     let id = |index: usize| LedgerId(index as u64 * 10);
     let all: BTreeMap<_, _> = closed.iter().enumerate().map(|(i, n)| (id(i), info(*n))).collect();
@@ -84,7 +85,7 @@ fn check(cursor: &Cursor, model: &Model, list: &LedgerList, all: &[Position]) {
 
 proptest! {
     #[test]
-    fn a_cursor_is_the_set_of_what_was_acknowledged(
+    fn a_cursor_matches_the_set_of_acknowledged_messages(
         sizes in proptest::collection::vec(0u64..6, 1..5),
         actions in proptest::collection::vec(action(), 0..60),
     ) {
@@ -131,7 +132,7 @@ proptest! {
     }
 
     #[test]
-    fn what_does_not_exist_cannot_be_acknowledged(ledger in 0u64..40, entry in 0u64..10) {
+    fn a_nonexistent_entry_cannot_be_acknowledged(ledger in 0u64..40, entry in 0u64..10) {
         let (list, all) = ledgers(&[2, 0, 3]);
         let mut cursor = Cursor::new(list.earliest());
         let position = Position::new(LedgerId(ledger), EntryId(entry));
@@ -142,7 +143,7 @@ proptest! {
 }
 
 #[test]
-fn a_cursor_in_a_trimmed_ledger_moves_to_what_is_left() {
+fn a_cursor_in_a_trimmed_ledger_moves_to_the_remaining_ledgers() {
     let (mut list, _) = ledgers(&[2, 3, 1]);
     let mut cursor = Cursor::new(MarkDelete::before(LedgerId(0)));
     cursor.ack(Position::new(LedgerId(0), EntryId(1)), &list);

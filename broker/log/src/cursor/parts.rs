@@ -1,34 +1,37 @@
-//! Splits large records of a cursor into several entries of its ledger.
+//! Splits a large cursor record into several entries of the cursor's ledger.
 //!
-//! A part begins with a byte that no whole record begins with, so that a write which a crash cut short is
-//! never taken for a state. Pulsar drops ranges instead of writing such large records, and would not read
-//! these.
+//! Each part begins with a byte that no whole record begins with, so a write that a crash interrupted is
+//! never mistaken for a complete state. Pulsar cannot read split records; it drops ranges instead of writing
+//! records this large.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// A record up to this size is one entry.
+/// Maximum size of a record that is written as a single entry, and of each part of a larger record.
 const PART_BYTES: usize = 1 << 20;
 
-/// As a key of protobuf it is the start of a group, which `PositionInfo` has none of.
+/// The prefix of every part. In protobuf its first byte starts a group, and `PositionInfo` has no groups, so
+/// no whole record begins with it.
 const MAGIC: &[u8; 4] = b"\x23PRT";
 
 const HEADER_BYTES: usize = 12;
 
-/// One entry of a cursor's ledger.
+/// One entry of a cursor's ledger: a whole record or a part of one.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Piece {
-    /// A record by itself.
+    /// A complete record.
     Whole(Bytes),
-    /// `magic | index u32 | count u32 | bytes`: number `index` (from 0) of the `count` parts of a record.
+    /// Part number `index` (from 0) of a record with `count` parts. Stored as
+    /// `magic | index u32 | count u32 | bytes`.
     Part { index: u32, count: u32, bytes: Bytes },
 }
 
-/// The entries to be written for a record, in order.
+/// Returns the ledger entries that store a record, in order.
 pub(super) fn split(record: Bytes) -> Vec<Bytes> {
     if record.len() <= PART_BYTES {
         return vec![record];
     }
-    let count = u32::try_from(record.len().div_ceil(PART_BYTES)).expect("records have far fewer parts");
+    let count = u32::try_from(record.len().div_ceil(PART_BYTES))
+        .expect("the number of parts of a record fits in a u32");
     let part = |(index, bytes): (u32, &[u8])| {
         let mut entry = BytesMut::with_capacity(HEADER_BYTES + bytes.len());
         entry.put_slice(MAGIC);
@@ -40,7 +43,8 @@ pub(super) fn split(record: Bytes) -> Vec<Bytes> {
     (0..).zip(record.chunks(PART_BYTES)).map(part).collect()
 }
 
-/// Reads an entry. Any bytes are a whole record or a part; whether they make sense shows in decoding.
+/// Classifies a ledger entry as a whole record or a part. Only the part header is validated here; the content
+/// is validated when the record is decoded.
 pub(super) fn parse(mut entry: Bytes) -> Result<Piece, String> {
     if !entry.starts_with(MAGIC) {
         return Ok(Piece::Whole(entry));
@@ -51,12 +55,12 @@ pub(super) fn parse(mut entry: Bytes) -> Result<Piece, String> {
     entry.advance(MAGIC.len());
     let (index, count) = (entry.get_u32(), entry.get_u32());
     if index >= count {
-        return Err(format!("a record of {count} parts has no part {index}"));
+        return Err(format!("part index {index} is out of range for a record of {count} parts"));
     }
     Ok(Piece::Part { index, count, bytes: entry })
 }
 
-/// Puts the parts of one record together again.
+/// Reassembles a record from all of its parts, given in order.
 pub(super) fn join(pieces: Vec<Piece>) -> Result<Bytes, String> {
     let expected = pieces.len() as u32;
     let mut record = BytesMut::new();
@@ -76,8 +80,8 @@ pub(super) fn join(pieces: Vec<Piece>) -> Result<Bytes, String> {
 impl Piece {
     fn name(&self) -> String {
         match self {
-            Piece::Whole(_) => "a whole record stands there".into(),
-            Piece::Part { index, count, .. } => format!("part {index} of {count} stands there"),
+            Piece::Whole(_) => "found a whole record instead".into(),
+            Piece::Part { index, count, .. } => format!("found part {index} of {count} instead"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The entries that are acknowledged above the mark-delete position.
+//! Tracks the individually acknowledged entries after the mark-delete position.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,18 +10,18 @@ use roaring::RoaringBitmap;
 
 use crate::managed_ledger::MarkDelete;
 
-/// Entries that follow each other in one ledger.
+/// A range of consecutive acknowledged entries in one ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckedRange {
-    /// The ledger.
+    /// The ledger that contains the range.
     pub ledger_id: LedgerId,
-    /// The first of them.
+    /// The first entry of the range, inclusive.
     pub first: EntryId,
-    /// The last of them.
+    /// The last entry of the range, inclusive.
     pub last: EntryId,
 }
 
-/// Upstream's form, open below and closed above: `(1:2..1:5]`.
+/// Formats the range as Pulsar does, with an exclusive lower and an inclusive upper bound: `(1:2..1:5]`.
 impl fmt::Display for AckedRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (ledger, below) = (self.ledger_id, EntryId::option_to_wire(self.first.prev()));
@@ -29,22 +29,24 @@ impl fmt::Display for AckedRange {
     }
 }
 
-/// A set of positions, compact where they are dense: a bit per entry at worst, a few bytes per run at best. Every bitmap
-/// in it has a member. Cloning is cheap: a clone shares the bitmap of each ledger until one of the two changes it.
+/// A set of acknowledged positions, stored as one compressed bitmap per ledger. It takes one bit per entry at
+/// worst and a few bytes per run at best. No bitmap is empty. Cloning is cheap, because the bitmaps are
+/// copied on write.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct AckedSet {
-    ledgers: BTreeMap<LedgerId, OfLedger>,
+    ledgers: BTreeMap<LedgerId, LedgerAcks>,
     len: u64,
 }
 
-/// The entries of one ledger, and how many runs they are: statistics ask for that, and a million cannot be counted each time.
+/// The acknowledged entries of one ledger and the number of consecutive runs that they form. The number is
+/// cached because counting a million runs for each statistics request is too slow.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct OfLedger {
+struct LedgerAcks {
     bitmap: Arc<RoaringBitmap>,
     runs: u64,
 }
 
-impl OfLedger {
+impl LedgerAcks {
     fn insert(&mut self, entry: u32) -> bool {
         let new = Arc::make_mut(&mut self.bitmap).insert(entry);
         if new {
@@ -55,18 +57,18 @@ impl OfLedger {
         new
     }
 
-    /// How many are new.
+    /// Inserts the entries `first..=last` and returns how many were not yet in the set.
     fn insert_range(&mut self, first: u32, last: u32) -> u64 {
         if first == last {
             return u64::from(self.insert(first));
         }
-        // Those that touch the range become one with it.
+        // Runs that overlap or adjoin the new range merge with it.
         let joined = self.runs_in(first.saturating_sub(1), last.saturating_add(1)).count() as u64;
         self.runs = self.runs + 1 - joined;
         Arc::make_mut(&mut self.bitmap).insert_range(first..=last)
     }
 
-    /// How many were there.
+    /// Removes the entries up to and including `past`, and returns how many were removed.
     fn remove_through(&mut self, past: u32) -> u64 {
         let (mut gone, mut cut) = (0, false);
         for run in self.runs_in(0, past) {
@@ -77,7 +79,8 @@ impl OfLedger {
         Arc::make_mut(&mut self.bitmap).remove_range(..=past)
     }
 
-    /// The runs that begin at or before `last`, from `first` on.
+    /// Iterates over the runs that intersect `first..=last`. The first run is clipped to start no earlier
+    /// than `first`.
     fn runs_in(&self, first: u32, last: u32) -> impl Iterator<Item = RangeInclusive<u32>> {
         let mut iter = self.bitmap.iter();
         iter.advance_to(first);
@@ -91,17 +94,18 @@ impl AckedSet {
     }
 
     pub(super) fn contains(&self, position: Position) -> bool {
-        let of_ledger = self.ledgers.get(&position.ledger_id);
-        of_ledger.zip(index(position.entry_id)).is_some_and(|(of, entry)| of.bitmap.contains(entry))
+        let acks = self.ledgers.get(&position.ledger_id);
+        acks.zip(index(position.entry_id)).is_some_and(|(acks, entry)| acks.bitmap.contains(entry))
     }
 
-    /// The highest of them.
+    /// Returns the highest position in the set.
     pub(super) fn last(&self) -> Option<Position> {
-        let (ledger_id, of_ledger) = self.ledgers.last_key_value()?;
-        Some(Position::new(*ledger_id, EntryId(u64::from(of_ledger.bitmap.max()?))))
+        let (ledger_id, acks) = self.ledgers.last_key_value()?;
+        Some(Position::new(*ledger_id, EntryId(u64::from(acks.bitmap.max()?))))
     }
 
-    /// False if it was there, or if the ledger is of a size that does not occur (2^32 entries).
+    /// Inserts a position. Returns false if it was already in the set, or if its entry id exceeds 32 bits,
+    /// which no real ledger reaches.
     pub(super) fn insert(&mut self, position: Position) -> bool {
         let Some(entry) = index(position.entry_id) else { return false };
         let new = self.ledgers.entry(position.ledger_id).or_default().insert(entry);
@@ -109,7 +113,7 @@ impl AckedSet {
         new
     }
 
-    /// Adds a range; what lies beyond 2^32 entries is left out.
+    /// Inserts a range. Entry ids that exceed 32 bits are ignored.
     pub(super) fn insert_range(&mut self, range: AckedRange) {
         let Some(first) = index(range.first) else { return };
         let last = index(range.last).unwrap_or(u32::MAX);
@@ -118,10 +122,11 @@ impl AckedSet {
         }
     }
 
-    /// If `position` is in the set: the last one of the run that it is in.
+    /// Returns the last position of the run that contains `position`, or `None` if `position` is not in the
+    /// set.
     pub(super) fn run_end(&self, position: Position) -> Option<Position> {
-        let (of_ledger, entry) = self.ledgers.get(&position.ledger_id).zip(index(position.entry_id))?;
-        let bitmap = &of_ledger.bitmap;
+        let (acks, entry) = self.ledgers.get(&position.ledger_id).zip(index(position.entry_id))?;
+        let bitmap = &acks.bitmap;
         if !bitmap.contains(entry) {
             return None;
         }
@@ -131,7 +136,7 @@ impl AckedSet {
         Some(Position::new(position.ledger_id, EntryId(u64::from(*run.end()))))
     }
 
-    /// Forgets everything at or before the mark.
+    /// Removes all positions at or before the mark-delete position.
     pub(super) fn remove_through(&mut self, mark: MarkDelete) {
         while let Some(lowest) = self.ledgers.first_entry() {
             if *lowest.key() >= mark.ledger_id {
@@ -140,37 +145,37 @@ impl AckedSet {
             self.len -= lowest.remove().bitmap.len();
         }
         let Some(entry) = mark.entry else { return };
-        if let Some(of_ledger) = self.ledgers.get_mut(&mark.ledger_id) {
+        if let Some(acks) = self.ledgers.get_mut(&mark.ledger_id) {
             let past = index(entry).unwrap_or(u32::MAX);
-            // Mostly nothing is there, and a shared bitmap need not be copied.
-            if of_ledger.bitmap.min().is_none_or(|lowest| lowest > past) {
+            // Usually there is nothing to remove. Returning early avoids copying a shared bitmap.
+            if acks.bitmap.min().is_none_or(|lowest| lowest > past) {
                 return;
             }
-            self.len -= of_ledger.remove_through(past);
-            if of_ledger.bitmap.is_empty() {
+            self.len -= acks.remove_through(past);
+            if acks.bitmap.is_empty() {
                 self.ledgers.remove(&mark.ledger_id);
             }
         }
     }
 
-    /// The runs in order.
+    /// Iterates over the acknowledged ranges in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = AckedRange> {
-        self.ledgers.iter().flat_map(|(id, of)| of.runs_in(0, u32::MAX).map(move |run| range(*id, &run)))
+        self.ledgers.iter().flat_map(|(id, acks)| acks.runs_in(0, u32::MAX).map(move |run| range(*id, &run)))
     }
 
-    /// How many runs there are.
+    /// Returns the number of acknowledged ranges.
     pub(super) fn runs(&self) -> u64 {
-        self.ledgers.values().map(|of| of.runs).sum()
+        self.ledgers.values().map(|acks| acks.runs).sum()
     }
 
-    /// The entries of each ledger, and how many runs they are.
+    /// Iterates over the ledgers, each with its acknowledged entries and its number of ranges.
     pub(super) fn ledgers(&self) -> impl Iterator<Item = (LedgerId, &RoaringBitmap, u64)> {
-        self.ledgers.iter().map(|(id, of)| (*id, &*of.bitmap, of.runs))
+        self.ledgers.iter().map(|(id, acks)| (*id, &*acks.bitmap, acks.runs))
     }
 }
 
 impl FromIterator<AckedRange> for AckedSet {
-    /// Ranges in any order, with or without overlaps.
+    /// Builds the set from ranges that may be in any order and may overlap.
     fn from_iter<T: IntoIterator<Item = AckedRange>>(ranges: T) -> Self {
         let mut set = AckedSet::default();
         ranges.into_iter().for_each(|range| set.insert_range(range));
@@ -183,7 +188,8 @@ fn range(ledger_id: LedgerId, run: &RangeInclusive<u32>) -> AckedRange {
     AckedRange { ledger_id, first: entry(*run.start()), last: entry(*run.end()) }
 }
 
-/// The whole run: the bitmap's own ends where one of its containers does.
+/// Returns the next maximal run of entries. The bitmap's own iterator splits runs at container boundaries, so
+/// this function merges them.
 fn next_run(iter: &mut roaring::bitmap::Iter<'_>) -> Option<RangeInclusive<u32>> {
     let mut run = iter.next_range()?;
     loop {
@@ -234,7 +240,7 @@ mod tests {
         #[test]
         fn runs_and_members_are_counted(steps in prop::collection::vec((0..3_u8, 0..200_u64, 0..60_u64), 1..60)) {
             let mut set = AckedSet::default();
-            // Around the border of a container.
+            // The entries lie around a container boundary of the bitmap.
             let base = 65_536 - 100;
             for (what, entry, more) in steps {
                 match what {
@@ -250,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_mark_passes_is_forgotten() {
+    fn positions_up_to_the_mark_are_removed() {
         let mut set = AckedSet::default();
         set.insert_range(range(1, 0, 4));
         set.insert_range(range(2, 3, 6));

@@ -1,4 +1,4 @@
-//! Takes a cursor over from its last owner.
+//! Recovers a cursor and fences its previous owner.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use super::state::Cursor;
 use super::store::{CursorStore, StoredCursor};
 use crate::managed_ledger::{LedgerList, MlConfig, MlEnv};
 
-/// Each lost attempt to take a cursor over means that an older owner has begun a ledger: it does so once, or two owners
-/// fight.
+/// Maximum number of attempts to take a cursor over. An attempt fails if the previous owner has just started
+/// a new cursor ledger. That happens once at most, unless two brokers are competing for the topic.
 const TAKE_OVER_ATTEMPTS: usize = 8;
 
-/// A cursor that was taken over: its store and its last state.
+/// A cursor that was taken over from its previous owner: its store and its last persisted state.
 pub struct TakenOver {
     store: CursorStore,
     snapshot: Snapshot,
@@ -23,7 +23,8 @@ impl TakenOver {
         &self.store.name
     }
 
-    /// Its store, its state fitted to the ledgers as they are, and the properties it was created with.
+    /// Returns the cursor's store, its state adjusted to the current ledgers, and its subscription
+    /// properties.
     pub fn restore(self, ledgers: &LedgerList) -> (CursorStore, Cursor, BTreeMap<String, String>) {
         let properties = self.store.properties.clone();
         (self.store, Cursor::restore(&self.snapshot, ledgers), properties)
@@ -31,9 +32,9 @@ impl TakenOver {
 }
 
 impl CursorStore {
-    /// Takes a cursor over from its last owner, which can make nothing durable any more. Returns its state,
-    /// fitted to the ledgers as they are, and the properties it was created with. `found` saves a read after
-    /// a listing.
+    /// Takes a cursor over, after which its previous owner cannot persist anything. Returns the store, the
+    /// state adjusted to the current ledgers, and the subscription properties. Pass `found` from a listing to
+    /// save a metadata read.
     pub async fn recover(
         env: &MlEnv,
         config: &MlConfig,
@@ -45,8 +46,9 @@ impl CursorStore {
         Ok(Self::take_over(env, config, managed_ledger, name, found).await?.restore(ledgers))
     }
 
-    /// [`recover`](Self::recover) up to where the ledgers must be known: it can go beside the taking over of these. Whichever
-    /// comes first, an older owner that loses one of the two has to stop.
+    /// Runs the part of [`recover`](Self::recover) that does not need the list of ledgers, so that it can run
+    /// concurrently with opening the managed ledger. The order does not matter, because the previous owner
+    /// must stop once it loses either the cursor or the managed ledger.
     pub async fn take_over(
         env: &MlEnv,
         config: &MlConfig,
@@ -58,13 +60,14 @@ impl CursorStore {
         loop {
             let mut store = Self::at(env, config, managed_ledger, name);
             let head = match found.take() {
-                Some(found) => store.take_head(found.head)?,
+                Some(found) => store.decode_head(found.head)?,
                 None => store.load_head().await?,
             };
             let snapshot = store.recover_snapshot(head).await?;
-            match store.write_last(snapshot.clone()).await {
+            match store.write_final_head(snapshot.clone()).await {
                 Ok(()) => return Ok(TakenOver { store, snapshot }),
-                // An owner that does not know of its end has begun a new ledger meanwhile: there may be more to recover.
+                // The previous owner is still running and has started a new cursor ledger, which may hold a
+                // newer state.
                 Err(CursorError::Fenced(_)) if attempt < TAKE_OVER_ATTEMPTS => attempt += 1,
                 Err(error) => return Err(error),
             }

@@ -1,20 +1,20 @@
-//! A snapshot of a cursor: the part of its state that is made durable.
+//! Defines the snapshot of a cursor, which is the part of its state that is persisted.
 
 use super::batches::Batches;
 use super::ranges::AckedSet;
 use crate::managed_ledger::MarkDelete;
 
-/// The durable part of a cursor. Cheap to take, however much is acknowledged: the sets are shared until the
-/// cursor changes them.
+/// The persisted part of a cursor's state. Taking a snapshot is cheap regardless of its size, because the
+/// sets are copied on write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {
-    /// Everything up to here is acknowledged.
+    /// The mark-delete position. All entries up to and including it are acknowledged.
     pub mark: MarkDelete,
-    /// Acknowledged entries above the mark. All of them: an acknowledgement that is left out could not be
-    /// confirmed.
+    /// The individually acknowledged entries after the mark-delete position. The set is never truncated,
+    /// because only persisted acknowledgements can be confirmed.
     pub(super) acked: AckedSet,
-    /// Bit sets of partly acknowledged batches. A set bit is unacknowledged.
+    /// The bit sets of partly acknowledged batches. A set bit is an unacknowledged message.
     pub(super) batches: Batches,
-    /// Numbers that came with the mark-delete position.
+    /// Numeric properties that are stored with the mark-delete position.
     pub properties: Vec<(String, i64)>,
 }

@@ -1,124 +1,130 @@
-//! [`Cursor`]: which entries are acknowledged.
+//! Tracks in memory which entries a subscription has acknowledged. See [`Cursor`].
 
 use magnetar_proto::ids::{EntryId, Position};
 
-use super::batches::{Batches, Narrowed};
+use super::batches::{BatchAck, Batches};
 use super::ranges::{AckedRange, AckedSet};
 use super::snapshot::Snapshot;
 use crate::managed_ledger::{LedgerList, MarkDelete};
 
-/// What an acknowledgement of single messages of a batch did.
+/// The result of an acknowledgement that may cover only some messages of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// Nothing new.
+    /// No message was newly acknowledged.
     Nothing,
     /// Some messages of the batch are newly acknowledged, and some remain.
     Partly {
-        /// How many are new.
+        /// Number of newly acknowledged messages.
         newly: u32,
     },
     /// The whole entry is newly acknowledged.
     Entry,
-    /// As many partly acknowledged batches as can be kept are there already: nothing was acknowledged, and must not be
-    /// confirmed. Acknowledging whole entries is always possible.
+    /// The cursor already tracks the maximum number of partly acknowledged batches. Nothing was acknowledged,
+    /// so the caller must not confirm the acknowledgement. Whole entries can always be acknowledged.
     Refused,
 }
 
-/// Everything up to the mark-delete position is acknowledged, the next entry is not, and acknowledgements
-/// further on are kept one by one. The mark-delete position never moves back and never passes the last
-/// confirmed entry.
+/// The acknowledgement state of a subscription.
 ///
-/// Callers pass the current list of ledgers: an entry that does not exist cannot be acknowledged.
+/// All entries up to the mark-delete position are acknowledged, the next entry is not, and later
+/// acknowledgements are tracked individually. The mark-delete position never moves back and never passes the
+/// last confirmed entry.
+///
+/// Callers pass the current list of ledgers, because an entry that does not exist cannot be acknowledged.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cursor {
     mark: MarkDelete,
     acked: AckedSet,
     batches: Batches,
     properties: Vec<(String, i64)>,
-    /// Messages of a compacted ledger may be delivered from before all ledgers. While that is possible, a
-    /// mark-delete position there does not move over acknowledged entries of the ledgers. Not stored.
-    waits_before_all: bool,
+    /// Whether messages older than the first ledger may still be delivered from a compacted ledger. While
+    /// this is set, a mark-delete position before the first ledger does not advance over individually
+    /// acknowledged entries. The flag is not persisted.
+    reads_compacted: bool,
 }
 
 impl Cursor {
-    /// A cursor with everything up to `mark` acknowledged.
+    /// Creates a cursor in which all entries up to `mark` are acknowledged.
     pub fn new(mark: MarkDelete) -> Self {
         Self {
             mark,
             acked: AckedSet::default(),
             batches: Batches::default(),
             properties: Vec::new(),
-            waits_before_all: false,
+            reads_compacted: false,
         }
     }
 
-    /// The cursor as it was when the snapshot was taken, fitted to the ledgers as they are now.
+    /// Restores a cursor from a snapshot and adjusts it to the current ledgers.
     pub fn restore(snapshot: &Snapshot, ledgers: &LedgerList) -> Self {
         let Snapshot { mark, acked, batches, properties } = snapshot.clone();
-        let mut cursor = Self { mark, acked, batches, properties, waits_before_all: true };
+        let mut cursor = Self { mark, acked, batches, properties, reads_compacted: true };
         let done: Vec<Position> =
             snapshot.batches.iter().map(|(at, _)| at).filter(|at| snapshot.acked.contains(*at)).collect();
         done.into_iter().for_each(|position| cursor.batches.remove(position));
         cursor.fit(ledgers);
-        cursor.waits_before_all = cursor.is_held(ledgers);
+        cursor.reads_compacted = cursor.is_in_compacted_range(ledgers);
         cursor
     }
 
-    /// Everything up to here is acknowledged.
+    /// Returns the mark-delete position. All entries up to and including it are acknowledged.
     pub fn mark_delete(&self) -> MarkDelete {
         self.mark
     }
 
-    /// Whether the whole entry is acknowledged.
+    /// Returns whether the whole entry is acknowledged.
     pub fn is_acked(&self, position: Position) -> bool {
         self.mark.covers(position) || self.acked.contains(position)
     }
 
-    /// Whether nothing at `position` or after it is acknowledged, not even a message of a batch.
+    /// Returns whether no message at or after `position` is acknowledged, not even a single message of a
+    /// batch.
     pub fn is_untouched_from(&self, position: Position) -> bool {
         let before = |last: Option<Position>| last.is_none_or(|last| last < position);
         !self.mark.covers(position) && before(self.acked.last()) && before(self.batches.last())
     }
 
-    /// For a partly acknowledged batch: its bit set, in which a set bit is a message that is not acknowledged.
+    /// Returns the bit set of a partly acknowledged batch, in which a set bit is an unacknowledged message.
+    /// Returns `None` for any other entry.
     pub fn ack_set_of(&self, position: Position) -> Option<Vec<u64>> {
         self.batches.get(position).map(<[u64]>::to_vec)
     }
 
-    /// Entries acknowledged above the mark-delete position.
+    /// Returns the number of individually acknowledged entries after the mark-delete position.
     pub fn individually_acked(&self) -> u64 {
         self.acked.len()
     }
 
-    /// The acknowledged ranges above the mark-delete position: the first `most` of them, and their number.
+    /// Returns the first `most` acknowledged ranges after the mark-delete position, and the total number of
+    /// ranges.
     pub fn ranges(&self, most: usize) -> (Vec<AckedRange>, u64) {
         (self.acked.iter().take(most).collect(), self.acked.runs())
     }
 
-    /// Numbers that came with the mark-delete position.
+    /// Returns the numeric properties that are stored with the mark-delete position.
     pub fn properties(&self) -> &[(String, i64)] {
         &self.properties
     }
 
-    /// Sets them.
+    /// Replaces the numeric properties that are stored with the mark-delete position.
     pub fn set_properties(&mut self, properties: Vec<(String, i64)>) {
         self.properties = properties;
     }
 
-    /// Sets whether messages may come from before all ledgers. If so, a mark-delete position there moves only
-    /// by a cumulative acknowledgement.
+    /// Sets whether messages older than the first ledger may still be delivered from a compacted ledger. If
+    /// so, only a cumulative acknowledgement moves a mark-delete position that lies before the first ledger.
     pub fn wait_before_all(&mut self, waits: bool, ledgers: &LedgerList) {
-        self.waits_before_all = waits;
+        self.reads_compacted = waits;
         self.advance(self.mark, ledgers);
     }
 
-    /// Acknowledges an entry. False if it was acknowledged, or does not exist.
+    /// Acknowledges an entry. Returns false if the entry was already acknowledged or does not exist.
     pub fn ack(&mut self, position: Position, ledgers: &LedgerList) -> bool {
         if self.is_acked(position) || !exists(position, ledgers) {
             return false;
         }
         self.batches.remove(position);
-        if !self.is_held(ledgers) && ledgers.next_after(self.mark) == position {
+        if !self.is_in_compacted_range(ledgers) && ledgers.next_after(self.mark) == position {
             self.advance(position.into(), ledgers);
             true
         } else {
@@ -126,8 +132,8 @@ impl Cursor {
         }
     }
 
-    /// Acknowledges those messages of a batch whose bit in `remaining` is clear or missing; `size` is how many messages
-    /// it has.
+    /// Acknowledges the messages of a batch whose bit in `remaining` is clear or missing. `size` is the
+    /// number of messages in the batch.
     pub fn ack_batch(
         &mut self,
         position: Position,
@@ -138,11 +144,11 @@ impl Cursor {
         if self.is_acked(position) || !exists(position, ledgers) {
             return AckOutcome::Nothing;
         }
-        match self.batches.narrow(position, remaining, size) {
-            Narrowed::Unchanged => AckOutcome::Nothing,
-            Narrowed::Some(newly) => AckOutcome::Partly { newly },
-            Narrowed::Refused => AckOutcome::Refused,
-            Narrowed::All => {
+        match self.batches.acknowledge(position, remaining, size) {
+            BatchAck::Unchanged => AckOutcome::Nothing,
+            BatchAck::Some(newly) => AckOutcome::Partly { newly },
+            BatchAck::Refused => AckOutcome::Refused,
+            BatchAck::All => {
                 if self.ack(position, ledgers) {
                     AckOutcome::Entry
                 } else {
@@ -152,9 +158,11 @@ impl Cursor {
         }
     }
 
-    /// Acknowledges everything before `position`, and of the entry there all, or those messages that the given bit set
-    /// of a batch (with the batch's size) leaves clear. Beyond the last confirmed entry it does nothing. Answers
-    /// [`AckOutcome::Entry`] when anything before the entry was newly acknowledged.
+    /// Acknowledges all entries up to and including `position`.
+    ///
+    /// If `batch` (a bit set and the batch size) is given, only the messages whose bit is clear are
+    /// acknowledged in the entry at `position`. A position after the last confirmed entry is ignored. Returns
+    /// [`AckOutcome::Entry`] if the mark-delete position moved and the batch has no other result.
     pub fn ack_cumulative(
         &mut self,
         position: Position,
@@ -183,7 +191,7 @@ impl Cursor {
         }
     }
 
-    /// Acknowledges every entry from `first` up to, not including, `end`: compaction has taken them out.
+    /// Acknowledges the entries from `first` up to but excluding `end`, which compaction has removed.
     pub fn pass_over(&mut self, first: Position, end: Position, ledgers: &LedgerList) {
         let end = ledgers
             .last_confirmed()
@@ -201,14 +209,14 @@ impl Cursor {
         self.advance(self.mark, ledgers);
     }
 
-    /// Fits the cursor to ledgers that have gone or come to an end: the mark-delete position moves over what does not
-    /// exist any more.
+    /// Adjusts the cursor after ledgers were deleted or closed, by moving the mark-delete position past
+    /// positions that hold no entry.
     pub fn fit(&mut self, ledgers: &LedgerList) {
         let mark = ledgers.clamp(self.mark);
         self.advance(mark, ledgers);
     }
 
-    /// What is to be made durable.
+    /// Returns a snapshot of the state to persist.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
             mark: self.mark,
@@ -218,18 +226,24 @@ impl Cursor {
         }
     }
 
-    fn is_held(&self, ledgers: &LedgerList) -> bool {
-        self.waits_before_all && ledgers.is_before_all(self.mark.ledger_id)
+    fn is_in_compacted_range(&self, ledgers: &LedgerList) -> bool {
+        self.reads_compacted && ledgers.is_before_all(self.mark.ledger_id)
     }
 
-    /// Moves the mark, and on over whatever is acknowledged behind it, into the following ledgers too.
+    /// Moves the mark-delete position to `mark`, and then past all directly following acknowledged entries,
+    /// across ledger boundaries.
     fn advance(&mut self, mark: MarkDelete, ledgers: &LedgerList) {
-        // Two marks may name the same place: then a lower one is no step back.
+        // The end of one ledger and the start of the next are the same place, so a lower mark is not always a
+        // step back.
         let is_ahead = mark >= self.mark || ledgers.count_after(mark) <= ledgers.count_after(self.mark);
-        assert!(is_ahead, "the mark-delete position moves back from {} to {mark}", self.mark);
+        assert!(
+            is_ahead,
+            "the mark-delete position must not move back, but moved from {} to {mark}",
+            self.mark
+        );
         self.mark = mark;
         self.acked.remove_through(self.mark);
-        while !self.is_held(ledgers)
+        while !self.is_in_compacted_range(ledgers)
             && let Some(end) = self.acked.run_end(ledgers.next_after(self.mark))
         {
             self.mark = end.into();
@@ -241,14 +255,15 @@ impl Cursor {
                 || ledgers.is_before_all(self.mark.ledger_id)
                 || ledgers.last_confirmed().is_some_and(|last| ledgers.next_after(self.mark) <= last)
                 || ledgers.clamp(self.mark) == ledgers.latest(),
-            "the mark-delete position {} is beyond the last confirmed entry {:?}",
+            "the mark-delete position {} must not be after the last confirmed entry {:?}",
             self.mark,
             ledgers.last_confirmed(),
         );
     }
 }
 
-/// Whether there is a confirmed entry, or may be one in a compacted ledger.
+/// Returns whether `position` holds a confirmed entry, or lies before the first ledger and so may exist in a
+/// compacted ledger.
 fn exists(position: Position, ledgers: &LedgerList) -> bool {
     ledgers.is_before_all(position.ledger_id) || ledgers.holds(position)
 }

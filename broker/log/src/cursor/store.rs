@@ -1,5 +1,7 @@
-//! [`CursorStore`]: makes a cursor durable. Snapshots go to the cursor's ledger, whose newest record is the
-//! state. The cursor's head in the metadata store names that ledger.
+//! Persists a cursor. See [`CursorStore`].
+//!
+//! Snapshots are appended to the cursor's ledger, whose newest record is the current state. The cursor's
+//! head, which is its record in the metadata store, points to that ledger.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,36 +19,38 @@ use super::head::Head;
 use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
 use super::state::Cursor;
+use crate::failure_log::Trouble;
 use crate::managed_ledger::{LedgerList, MlConfig, MlEnv, put_checked, transact_deleting};
-use crate::trouble::Trouble;
 
-/// After so many records a new ledger is begun: recovery reads only the last one, but bookies keep them all.
+/// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
+/// bookies store all of them.
 const MAX_RECORDS: u64 = 50_000;
-/// Or after so many bytes.
+/// Size in bytes after which a cursor ledger is rolled over.
 const MAX_LEDGER_BYTES: u64 = 64 << 20;
-/// Some millions of acknowledged ranges or partly acknowledged batches; a subscription with more has other troubles.
+/// Maximum size of an encoded cursor state. Fits several million acknowledged ranges or partly acknowledged
+/// batches.
 const MAX_RECORD_BYTES: usize = 128 << 20;
-/// A state up to this size is stored in the head when the cursor is closed or taken over, or while there are
-/// no bookies for a ledger. A larger one needs a ledger: the metadata store is not made for it. About the
-/// thousand ranges that Pulsar stores there.
+/// Maximum size of a state that is stored in the metadata store instead of a ledger. That happens when the
+/// cursor is closed or taken over, and while too few bookies are available. The metadata store is not suited
+/// to larger values. The size roughly matches Pulsar's limit of 1,000 ranges.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 
-/// Pause after a ledger could not be opened. Meanwhile the state is stored in the head.
+/// Backoff after a cursor ledger could not be created. Meanwhile the state is written to the metadata store.
 const LEDGER_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-static NO_LEDGER: Trouble = Trouble::new("open a ledger for a cursor");
-static UNWRITTEN: Trouble = Trouble::new("write to a cursor's ledger");
+static CREATE_FAILURES: Trouble = Trouble::new("create a cursor ledger");
+static WRITE_FAILURES: Trouble = Trouble::new("write to a cursor ledger");
 
-/// Where a state was written.
+/// The place to which a cursor's state was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// So many bytes, to bookies.
+    /// The state was written to the cursor's ledger. The value is the record size in bytes.
     Ledger(usize),
-    /// To the metadata store, which cannot take many of these.
+    /// The state was written to the metadata store, which cannot sustain a high rate of such writes.
     Head,
 }
 
-/// A cursor as a listing shows it.
+/// A cursor's name and raw record, as listed from the metadata store.
 #[derive(Clone, Debug)]
 pub struct StoredCursor {
     pub name: String,
@@ -54,20 +58,23 @@ pub struct StoredCursor {
 }
 
 impl StoredCursor {
-    /// `child` is the end of its key.
+    /// Creates the value from a listed record. `child` is the last component of the record's key, which is
+    /// the URL-encoded cursor name.
     pub fn new(child: &str, head: Value) -> Result<Self, CursorError> {
-        let reason = "its name is not encoded as it should be".to_owned();
+        let reason = "the cursor name is not URL-encoded UTF-8".to_owned();
         let name = topic_name::decode(child);
         let name = name.ok_or_else(|| CursorError::Corrupt { name: child.to_owned(), reason })?;
         Ok(StoredCursor { name, head })
     }
 
-    /// Since when it has had no consumer, in ms since 1970; `None` if its owner did not close it.
+    /// Returns the time since which the cursor has had no consumer, in ms since the Unix epoch, or `None` if
+    /// its owner did not record that.
     pub fn unused_since_ms(&self) -> Option<u64> {
         Head::decode(&self.head.bytes).ok()?.unused_since_ms
     }
 
-    /// Its state without taking it over; `None` if that is in its ledger.
+    /// Returns the cursor's state without taking the cursor over, or `None` if the state is stored in a
+    /// cursor ledger.
     pub fn state(&self, ledgers: &LedgerList) -> Result<Option<Cursor>, CursorError> {
         let corrupt = |reason| CursorError::Corrupt { name: self.name.clone(), reason };
         let head = Head::decode(&self.head.bytes).map_err(corrupt)?;
@@ -76,35 +83,41 @@ impl StoredCursor {
     }
 }
 
-/// The durable side of one cursor. Only one owner's store succeeds in writing: recovery fences the ledger and changes the
-/// head, on which every new ledger of an older owner depends.
+/// Persists the state of one cursor.
 ///
-/// One operation at a time. An operation that is dropped early may or may not have happened, and the next one is sound.
+/// Only the current owner's writes succeed. Recovery fences the cursor ledger and rewrites the head, so the
+/// conditional write with which a previous owner would switch to a new ledger fails.
+///
+/// Operations run one at a time. A cancelled operation may or may not have taken effect, and the next
+/// operation is still safe.
 pub struct CursorStore {
     env: MlEnv,
     config: MlConfig,
     managed_ledger: String,
     pub(super) name: String,
     key: String,
-    /// Of the head.
+    /// Version of the head in the metadata store. Every write of the head is conditional on it.
     version: Version,
-    /// The ledger that the head names.
+    /// The cursor ledger that the head points to.
     ledger: Option<LedgerId>,
-    /// Its writer, if it takes records: most cursors have none. It is always that of `ledger`.
+    /// The writer of `ledger`, while that ledger accepts records. Most cursors have no writer.
     writer: Exclusive<Option<Box<Writer>>>,
-    /// No bookies took a new ledger: the next try is not before that.
-    no_ledger_until: Duration,
+    /// Earliest time for the next attempt to create a cursor ledger, after an attempt failed for lack of
+    /// bookies.
+    create_not_before: Duration,
     pub(super) properties: BTreeMap<String, String>,
-    /// Since when the cursor has had no consumer; written with every head.
+    /// Time since which the cursor has had no consumer, in ms since the Unix epoch. Included in every write
+    /// of the head.
     unused_since_ms: Option<u64>,
-    /// What its last owner wrote there.
-    taken_unused_since_ms: Option<u64>,
-    /// When that owner wrote the head, in ms since 1970.
+    /// The value of `unused_since_ms` that the previous owner stored.
+    recovered_unused_since_ms: Option<u64>,
+    /// Time at which the previous owner last wrote the head, in ms since the Unix epoch.
     taken_written_ms: u64,
 }
 
 impl CursorStore {
-    /// Creates a cursor; durable when this returns. No ledger is made before the first [`Self::persist`].
+    /// Creates a cursor, which is durable when this returns. No cursor ledger is created before the first
+    /// [`Self::persist`].
     pub async fn create(
         env: &MlEnv,
         config: &MlConfig,
@@ -125,24 +138,28 @@ impl CursorStore {
         Ok(store)
     }
 
-    /// Where its head lies: that names the topic as well.
+    /// Returns the cursor's key in the metadata store, which also identifies the topic.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// A managed ledger's durable cursors, in the order of their names as stored.
+    /// Lists the durable cursors of a managed ledger, ordered by their encoded names.
     pub async fn list(env: &MlEnv, managed_ledger: &str) -> Result<Vec<StoredCursor>, CursorError> {
         let prefix = format!("{}/", layout::managed_ledger(managed_ledger));
         let found = env.metadata.scan(&prefix, None, usize::MAX).await?;
         found.into_iter().map(|(key, head)| StoredCursor::new(&key[prefix.len()..], head)).collect()
     }
 
-    /// Makes the snapshot durable, in place of all earlier ones: in the cursor's ledger or, while there are
-    /// no bookies for one, in the head if it is small enough. So consumed ledgers can be deleted even if
-    /// every disk is full.
+    /// Persists a snapshot, which replaces all earlier ones.
     ///
-    /// # Errors See [`CursorError::is_final`]. If it is not, this snapshot or an earlier one is durable, and
-    /// the call may be repeated.
+    /// The snapshot is appended to the cursor's ledger. While too few bookies are available, a small snapshot
+    /// is written to the metadata store instead, so that consumed ledgers can be deleted even if every disk
+    /// is full.
+    ///
+    /// # Errors
+    ///
+    /// See [`CursorError::is_final`]. After any other error, this snapshot or an earlier one is durable, and
+    /// the caller may retry.
     pub async fn persist(&mut self, snapshot: Snapshot) -> Result<Written, CursorError> {
         let record = codec::encode(&snapshot);
         let bytes = record.len();
@@ -152,46 +169,47 @@ impl CursorStore {
         if let Some(writer) = self.writer.get_mut().as_mut().filter(|writer| !is_full(writer)) {
             match append(writer, record.clone()).await {
                 Ok(()) => {
-                    UNWRITTEN.worked();
+                    WRITE_FAILURES.worked();
                     return Ok(Written::Ledger(bytes));
                 }
-                // If another owner has fenced the ledger, it has changed the head too: writing the next head
-                // shows it.
+                // If a new owner fenced the ledger, it also changed the head, so the next write of the head
+                // detects the fencing.
                 Err(error) => {
-                    UNWRITTEN.failed(self.env.clock.now(), &self.key, &error);
+                    WRITE_FAILURES.failed(self.env.clock.now(), &self.key, &error);
                     *self.writer.get_mut() = None;
                 }
             }
         }
         let fits = self.is_small(&snapshot);
-        if fits && self.env.clock.now() < self.no_ledger_until {
+        if fits && self.env.clock.now() < self.create_not_before {
             return self.write_head(snapshot).await;
         }
-        match self.begin_ledger(snapshot.clone(), record, !fits).await {
+        match self.switch_to_new_ledger(snapshot.clone(), record, !fits).await {
             Ok(()) => {
-                NO_LEDGER.worked();
+                CREATE_FAILURES.worked();
                 Ok(Written::Ledger(bytes))
             }
-            Err(CursorError::Ledger(error)) if fits && lacks_bookies(&error) => {
-                NO_LEDGER.failed(self.env.clock.now(), &self.key, &error);
-                self.no_ledger_until = self.env.clock.now() + LEDGER_RETRY_DELAY;
+            Err(CursorError::Ledger(error)) if fits && is_bookie_shortage(&error) => {
+                CREATE_FAILURES.failed(self.env.clock.now(), &self.key, &error);
+                self.create_not_before = self.env.clock.now() + LEDGER_RETRY_DELAY;
                 self.write_head(snapshot).await
             }
             Err(error) => Err(error),
         }
     }
 
-    /// A ledger for this cursor. Without `patience` it is had at once or not at all: the state can go elsewhere.
-    async fn new_ledger(&self, patience: bool) -> Result<Writer, LedgerError> {
+    /// Creates a ledger for this cursor. Without `wait_for_bookies` it fails at once if too few bookies are
+    /// available, so that the caller can write the state to the metadata store.
+    async fn new_ledger(&self, wait_for_bookies: bool) -> Result<Writer, LedgerError> {
         let client = &self.env.ledgers;
         let options = self.config.ledger_options(&self.managed_ledger, Some(&self.name));
-        if patience {
+        if wait_for_bookies {
             return client.create(options).await;
         }
         let draft = client.draft(client.new_id().await?, options.clone())?;
         match self.env.metadata.transact(vec![draft.put()]).await {
             Ok(versions) => Ok(client.begin(draft, version_of_put(versions.first())?)),
-            // The id is taken.
+            // The ledger id is already in use.
             Err(MetadataError::Conflict { .. }) => client.create(options).await,
             Err(error) => Err(error.into()),
         }
@@ -202,17 +220,18 @@ impl CursorStore {
         Ok(Written::Head)
     }
 
-    /// Makes the snapshot durable where the next owner reads it fastest: in the head, if it is small enough.
-    /// `unused_since_ms`: since when the cursor has had no consumer.
+    /// Persists the final snapshot and closes the cursor. A small snapshot is written to the metadata store,
+    /// where the next owner reads it fastest. `unused_since_ms` is the time since which the cursor has had no
+    /// consumer.
     pub async fn close(mut self, snapshot: Snapshot, unused_since_ms: u64) -> Result<(), CursorError> {
         self.unused_since_ms = Some(unused_since_ms);
         if self.fits_head(&snapshot) {
-            return self.write_last(snapshot).await;
+            return self.write_final_head(snapshot).await;
         }
         let version = self.version;
         self.persist(snapshot.clone()).await?;
         if self.version == version {
-            // Only the head says since when the cursor has been unused.
+            // `unused_since_ms` is stored only in the head, which `persist` did not rewrite.
             self.put_head(self.ledger, snapshot).await?;
         }
         if let Some(writer) = self.writer.get_mut().take() {
@@ -221,14 +240,17 @@ impl CursorStore {
         Ok(())
     }
 
-    /// Deletes the cursor; durable when this returns. After an error that is not final it may be there or not, and this may be
-    /// tried again; any other operation goes on where it is there, and ends with a final error where it is not.
+    /// Deletes the cursor and its ledger. The deletion is durable when this returns.
+    ///
+    /// After an error that is not final, the cursor may or may not exist, and the caller may retry. Other
+    /// operations then succeed if the cursor still exists, and return a final error if it does not.
     pub async fn delete(&mut self) -> Result<(), CursorError> {
         *self.writer.get_mut() = None;
         let head = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
         match transact_deleting(&self.env.metadata, head, self.ledger.as_slice()).await {
             Ok(_) | Err(MetadataError::NotFound { .. }) => {}
-            // Deleted by this try, by an earlier one whose answer was lost, or by another owner.
+            // The cursor may have been deleted by this attempt, by an earlier attempt whose response was
+            // lost, or by another owner.
             Err(error) => match (self.env.metadata.get(&self.key).await, error) {
                 (Ok(None), _) => {}
                 (Ok(Some(_)), MetadataError::Conflict { .. }) => {
@@ -241,8 +263,8 @@ impl CursorStore {
         Ok(())
     }
 
-    /// Deletes a cursor that is not open, whatever its state, unless an owner has taken it over since it was
-    /// listed. A missing one is no error.
+    /// Deletes a cursor that is not open, even a corrupt one, unless a broker has taken it over since it was
+    /// listed. Succeeds if the cursor does not exist.
     pub async fn remove(
         env: &MlEnv,
         config: &MlConfig,
@@ -250,9 +272,9 @@ impl CursorStore {
         found: StoredCursor,
     ) -> Result<(), CursorError> {
         let mut store = Self::at(env, config, managed_ledger, &found.name);
-        match store.take_head(found.head) {
+        match store.decode_head(found.head) {
             Ok(head) => store.ledger = head.ledger,
-            // Its ledger, if there is one, is an orphan then.
+            // A corrupt head does not identify its ledger, so that ledger is left as an orphan.
             Err(CursorError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -269,25 +291,26 @@ impl CursorStore {
             version: Version(0),
             ledger: None,
             writer: Exclusive::default(),
-            no_ledger_until: Duration::ZERO,
+            create_not_before: Duration::ZERO,
             properties: BTreeMap::new(),
             unused_since_ms: None,
-            taken_unused_since_ms: None,
+            recovered_unused_since_ms: None,
             taken_written_ms: 0,
         }
     }
 
-    /// Since when the cursor had no consumer when it was taken over, in ms since 1970: until now, if its last
-    /// owner did not close it.
+    /// Returns the time since which the cursor had no consumer when it was taken over, in ms since the Unix
+    /// epoch. Returns the current time if the previous owner did not record it.
     pub fn unused_since_ms(&self) -> u64 {
-        self.taken_unused_since_ms.unwrap_or_else(|| self.env.clock.unix_ms())
+        self.recovered_unused_since_ms.unwrap_or_else(|| self.env.clock.unix_ms())
     }
 
     pub fn taken_written_ms(&self) -> u64 {
         self.taken_written_ms
     }
 
-    /// Has the head say since when the cursor has had no consumer, or with `None` nothing about it. Durable when this returns.
+    /// Stores in the head the time since which the cursor has had no consumer. `None` clears the time. The
+    /// change is durable when this returns.
     pub async fn record_unused(
         &mut self,
         since_ms: Option<u64>,
@@ -299,10 +322,10 @@ impl CursorStore {
 
     pub(super) async fn load_head(&mut self) -> Result<Head, CursorError> {
         let found = self.env.metadata.get(&self.key).await?;
-        self.take_head(found.ok_or_else(|| CursorError::NotFound(self.name.clone()))?)
+        self.decode_head(found.ok_or_else(|| CursorError::NotFound(self.name.clone()))?)
     }
 
-    pub(super) fn take_head(&mut self, value: Value) -> Result<Head, CursorError> {
+    pub(super) fn decode_head(&mut self, value: Value) -> Result<Head, CursorError> {
         self.version = value.version;
         Head::decode(&value.bytes).map_err(|reason| self.corrupt(reason))
     }
@@ -310,22 +333,27 @@ impl CursorStore {
     pub(super) async fn recover_snapshot(&mut self, head: Head) -> Result<Snapshot, CursorError> {
         self.properties = head.properties;
         self.ledger = head.ledger;
-        self.taken_unused_since_ms = head.unused_since_ms;
+        self.recovered_unused_since_ms = head.unused_since_ms;
         self.taken_written_ms = head.last_active_ms;
         let recorded = match head.ledger {
             None => None,
             Some(id) => self.last_record(id).await?,
         };
-        recorded.or(head.snapshot).ok_or_else(|| self.corrupt("there is no position".into()))
+        recorded.or(head.snapshot).ok_or_else(|| {
+            self.corrupt("neither the record nor its cursor ledger has a mark-delete position".into())
+        })
     }
 
-    /// `None` if the ledger has no records or is gone: then the head's position, which is older, must do. Messages
-    /// acknowledged since are delivered again.
+    /// Recovers the cursor ledger and returns its newest snapshot.
+    ///
+    /// Returns `None` if the ledger is empty or deleted. The caller then falls back to the older position in
+    /// the head, and messages acknowledged since then are redelivered.
     async fn last_record(&self, id: LedgerId) -> Result<Option<Snapshot>, CursorError> {
         let reader = match self.env.ledgers.recover(id, &self.config.password).await {
             Ok(reader) => reader,
             Err(LedgerError::NoSuchLedger(_)) => {
-                tracing::warn!(cursor = self.name, ledger = %id, "a cursor's ledger is gone: falling back");
+                tracing::warn!(cursor = self.name, ledger = %id, "the cursor ledger does not exist; falling back to the position in the metadata store, \
+                     so acknowledged messages may be redelivered");
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),
@@ -336,17 +364,19 @@ impl CursorStore {
         }
     }
 
-    /// The newest complete record. One that a crash cut short was never confirmed.
+    /// Returns the newest complete record of a cursor ledger. A record that a crash cut short is skipped,
+    /// because it was never confirmed.
     async fn newest_record(&self, reader: &Reader) -> Result<Option<Bytes>, CursorError> {
         let mut end = reader.last_entry();
         while let Some(last) = end {
             let (index, complete) = match self.pieces(reader, last, last).await?.pop() {
                 Some(Piece::Whole(record)) => return Ok(Some(record)),
                 Some(Piece::Part { index, count, .. }) => (u64::from(index), index + 1 == count),
-                None => return Err(self.corrupt("its last record is missing".into())),
+                None => return Err(self.corrupt("the last entry of the cursor ledger is missing".into())),
             };
             let first = last.0.checked_sub(index).map(EntryId);
-            let first = first.ok_or_else(|| self.corrupt("a record has no beginning".into()))?;
+            let first =
+                first.ok_or_else(|| self.corrupt("the first part of a split record is missing".into()))?;
             if complete {
                 let record = parts::join(self.pieces(reader, first, last).await?);
                 return record.map(Some).map_err(|reason| self.corrupt(reason));
@@ -367,9 +397,9 @@ impl CursorStore {
         pieces.collect::<Result<_, _>>().map_err(|reason| self.corrupt(reason))
     }
 
-    /// Writes the head, with the state in it if it fits, and lets go of the ledger then. The head is written even if
-    /// nothing has changed: its new version keeps an older owner from writing it.
-    pub(super) async fn write_last(&mut self, snapshot: Snapshot) -> Result<(), CursorError> {
+    /// Writes the head. If the state fits, it is stored in the head and the cursor ledger is deleted. The
+    /// head is written even if nothing has changed, because its new version fences the previous owner.
+    pub(super) async fn write_final_head(&mut self, snapshot: Snapshot) -> Result<(), CursorError> {
         let fits = self.fits_head(&snapshot);
         let ledger = self.ledger.filter(|_| !fits);
         self.put_head(ledger, snapshot).await?;
@@ -379,22 +409,23 @@ impl CursorStore {
         Ok(())
     }
 
-    /// Writes the record to a new ledger, then the head that names the ledger. So there is always a valid
-    /// state.
-    async fn begin_ledger(
+    /// Rolls over to a new cursor ledger. Writes the record to the new ledger before pointing the head to it,
+    /// so that a valid state exists at all times.
+    async fn switch_to_new_ledger(
         &mut self,
         snapshot: Snapshot,
         record: Bytes,
-        patience: bool,
+        wait_for_bookies: bool,
     ) -> Result<(), CursorError> {
-        let mut writer = self.new_ledger(patience).await?;
+        let mut writer = self.new_ledger(wait_for_bookies).await?;
         let id = writer.id();
         let named = match append(&mut writer, record).await {
             Ok(()) => self.put_head(Some(id), snapshot).await,
             Err(error) => Err(error.into()),
         };
         if let Err(error) = named {
-            // When it is unknown whether the head names the ledger, the ledger must stay.
+            // After a metadata error the head may already point to the new ledger, so the ledger must not be
+            // deleted.
             if !matches!(error, CursorError::Metadata(_)) {
                 self.delete_ledger(id).await;
             }
@@ -404,7 +435,8 @@ impl CursorStore {
         Ok(())
     }
 
-    /// Keeps these properties with the cursor from now on; durable when this returns.
+    /// Replaces the subscription properties that are stored with the cursor. The change is durable when this
+    /// returns.
     pub async fn change_properties(
         &mut self,
         properties: BTreeMap<String, String>,
@@ -421,7 +453,7 @@ impl CursorStore {
         changed
     }
 
-    /// Writes a head that names this ledger, and deletes the previous one in the same transaction.
+    /// Writes a head that points to `ledger`, and deletes the previous cursor ledger in the same transaction.
     async fn put_head(&mut self, ledger: Option<LedgerId>, snapshot: Snapshot) -> Result<(), CursorError> {
         let head = self.head(ledger, snapshot).encode();
         let (metadata, clock) = (self.env.metadata.clone(), self.env.clock.clone());
@@ -437,7 +469,7 @@ impl CursorStore {
         match self.env.ledgers.delete(id).await {
             Ok(()) | Err(LedgerError::NoSuchLedger(_)) => {}
             Err(error) => {
-                tracing::warn!(cursor = self.name, ledger = %id, %error, "delete a cursor's ledger: it stays as an orphan");
+                tracing::warn!(cursor = self.name, ledger = %id, %error, "could not delete the unused cursor ledger; it remains as an orphan");
             }
         }
     }
@@ -452,13 +484,14 @@ impl CursorStore {
         }
     }
 
-    /// Whether the head is as good a place as a ledger. With partly acknowledged batches it is not: Pulsar's broker writes them
-    /// there and does not read them.
+    /// Returns whether the snapshot can be stored in the head without loss. Partly acknowledged batches
+    /// cannot, because a Pulsar broker writes them to the head but does not read them back.
     fn fits_head(&self, snapshot: &Snapshot) -> bool {
         snapshot.batches.is_empty() && self.is_small(snapshot)
     }
 
-    /// The head knows only the longer form of ranges, so it is measured itself, unless the shorter one is too long.
+    /// Returns whether the snapshot fits in [`MAX_INLINE_BYTES`]. The head supports only the longer encoding
+    /// of ranges, so the head itself is measured after a cheaper check with the shorter encoding.
     fn is_small(&self, snapshot: &Snapshot) -> bool {
         codec::encode(snapshot).len() <= MAX_INLINE_BYTES
             && self.head(None, snapshot.clone()).encode().len() <= MAX_INLINE_BYTES
@@ -468,8 +501,8 @@ impl CursorStore {
     #[cfg(test)]
     pub(super) async fn append_torn(&mut self, snapshot: Snapshot) {
         let mut parts = parts::split(codec::encode(&snapshot));
-        parts.pop().expect("a record has a part");
-        let writer = self.writer.get_mut().as_mut().expect("a ledger is open");
+        parts.pop().expect("a record has at least one part");
+        let writer = self.writer.get_mut().as_mut().expect("a cursor ledger is open");
         for part in parts {
             append_entry(writer, part).await.expect("appended");
         }
@@ -480,7 +513,7 @@ impl CursorStore {
     }
 }
 
-/// A value that only its owner reaches, by `&mut`. Makes the whole `Sync`; never locked.
+/// A wrapper that makes a value `Sync` by allowing access only through `&mut`. The mutex is never locked.
 #[derive(Default)]
 struct Exclusive<T>(Mutex<T>);
 
@@ -490,8 +523,8 @@ impl<T> Exclusive<T> {
     }
 }
 
-/// Whether other bookies, or the same ones later, would have taken it.
-fn lacks_bookies(error: &LedgerError) -> bool {
+/// Returns whether the error means that too few bookies are available, so that a later attempt may succeed.
+fn is_bookie_shortage(error: &LedgerError) -> bool {
     use LedgerError::{Busy, NotEnoughBookies, Placement, TooFewRegistered};
     matches!(error, TooFewRegistered { .. } | Placement(_) | NotEnoughBookies { .. } | Busy { .. })
 }
@@ -501,7 +534,8 @@ fn is_full(writer: &Writer) -> bool {
         || writer.length() >= MAX_LEDGER_BYTES
 }
 
-/// Returns when the record is durable. One part is under way at a time: the writer does not bound what is.
+/// Appends a record and returns when it is durable. Parts are written one at a time, because the writer does
+/// not limit the entries in flight.
 async fn append(writer: &mut Writer, record: Bytes) -> Result<(), LedgerError> {
     for entry in parts::split(record) {
         append_entry(writer, entry).await?;

@@ -1,4 +1,4 @@
-//! Durable cursors over three real bookies.
+//! Tests durable cursors against three real bookies.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ async fn names(cluster: &Cluster) -> Vec<String> {
     found.into_iter().map(|cursor| cursor.name).collect()
 }
 
-/// Thirty entries in several ledgers.
+/// Creates a topic with thirty entries in several ledgers.
 async fn topic(cluster: &Cluster) -> (LedgerList, Vec<Position>) {
     let mut ml = cluster.open(small_ledgers()).await;
     let positions = append(&mut ml, 0..30).await;
@@ -103,14 +103,14 @@ async fn a_cursors_ledger_is_there_exactly_as_long_as_the_head_names_it() {
     for applied in [false, true] {
         let cluster = Cluster::start().await;
         let (list, positions) = topic(&cluster).await;
-        let (env, config) = (cluster.env_lost_after(3, applied), MlConfig::default());
+        let (env, config) = (cluster.env_failing_after(3, applied), MlConfig::default());
         let mut cursor = Cursor::new(list.earliest());
         let created = CursorStore::create(&env, &config, NAME, "sub/1", cursor.snapshot(), properties());
         let mut store = created.await.unwrap();
         cursor.ack(positions[4], &list);
         store.persist(cursor.snapshot()).await.unwrap();
         let used = ledger_of(&cluster).await.expect("a ledger");
-        // It would try again, but its owner is gone.
+        // The close would retry, but the future is dropped as if the owner had crashed.
         assert!(store.close(cursor.snapshot(), 7).now_or_never().is_none());
         assert_eq!(ledger_of(&cluster).await, Some(used).filter(|_| !applied));
         assert_eq!(cluster.ledger_exists(used).await, !applied);
@@ -148,7 +148,8 @@ async fn a_clean_close_folds_a_small_state_into_the_head_and_keeps_a_large_one_i
     assert_eq!(ledger_of(&cluster).await, None);
     assert!(!cluster.ledger_exists(used).await);
 
-    // An Apache broker that took over delivered batches again that were half acknowledged in the head.
+    // An Apache broker ignores partly acknowledged batches in the head and would redeliver them, so they must
+    // stay in a ledger.
     let (store, mut cursor) = recover(&cluster, &list).await;
     cursor.ack_batch(positions[6], &[0b10], 2, &list);
     store.close(cursor.snapshot(), 7).await.unwrap();
@@ -166,9 +167,10 @@ async fn a_clean_close_folds_a_small_state_into_the_head_and_keeps_a_large_one_i
     cluster.stop().await;
 }
 
-/// Acknowledgements waited for bookies that could take them, and the bookies for acknowledgements to make room.
+/// Guards against a deadlock: acknowledgements need writable bookies, and full bookies need acknowledgements
+/// to free space.
 #[tokio::test]
-async fn without_bookies_the_head_takes_the_state_and_later_a_ledger_does_again() {
+async fn the_state_is_stored_in_the_head_until_bookies_are_available_again() {
     let cluster = Cluster::start().await;
     let (list, positions) = topic(&cluster).await;
     let mut cursor = Cursor::new(list.earliest());
@@ -188,7 +190,7 @@ async fn without_bookies_the_head_takes_the_state_and_later_a_ledger_does_again(
     cursor.set_properties((0..5000).map(|number| (format!("property {number}"), number)).collect());
     assert!(
         matches!(store.persist(cursor.snapshot()).await, Err(CursorError::Ledger(_))),
-        "too large for it"
+        "a state that is too large for the head needs a ledger"
     );
     cursor.set_properties(Vec::new());
     drop(store);
@@ -213,7 +215,7 @@ async fn a_deleted_cursor_is_gone_with_its_ledger() {
     let mut store = create(&cluster, &cursor).await;
     store.persist(cursor.snapshot()).await.unwrap();
     let found = CursorStore::list(&cluster.env, NAME).await.unwrap().remove(0);
-    // An owner takes it over after it was listed.
+    // An owner rewrites the cursor after it was listed.
     store.change_properties(Default::default(), cursor.snapshot()).await.unwrap();
     let config = MlConfig::default();
     let refused = CursorStore::remove(&cluster.env, &config, NAME, found).await;
@@ -226,7 +228,8 @@ async fn a_deleted_cursor_is_gone_with_its_ledger() {
     cluster.stop().await;
 }
 
-/// A subscription that acknowledged every other one of two million entries, and one message of each of 1 000 batches.
+/// Builds a cursor that acknowledged every other one of two million entries, and one message in each of 1,000
+/// batches.
 fn a_million_holes() -> (LedgerList, Cursor) {
     let state = LedgerState::Closed { entries: 2_000_000, size: 1, closed_at_ms: 1 };
     let list = LedgerList::new(BTreeMap::from([(LedgerId(1_000), LedgerInfo::new(state))]));
@@ -261,7 +264,7 @@ async fn a_million_holes_survive_twenty_owners_that_vanish() {
 }
 
 #[tokio::test]
-async fn a_state_larger_than_an_entry_survives_and_a_torn_write_of_it_is_passed_over() {
+async fn a_state_larger_than_an_entry_survives_and_a_torn_write_is_skipped() {
     let cluster = Cluster::start().await;
     let (list, mut cursor) = a_million_holes();
     for number in 0..90_000 {

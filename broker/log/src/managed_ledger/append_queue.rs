@@ -1,19 +1,21 @@
-//! The queue of appends during a rollover: they have their positions and wait for the previous ledger to be
-//! closed.
+//! Queues appends during a rollover. Queued entries already have their positions, and are written once the
+//! previous ledger is closed.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Most entries that wait: closing a ledger takes milliseconds, and a producer keeps about 1 000 in flight.
+/// Maximum number of entries queued during a rollover. Closing a ledger takes milliseconds, and a producer
+/// keeps about 1,000 entries in flight.
 pub(super) const MAX_QUEUED_ENTRIES: usize = 20_000;
-/// Most bytes that wait: together with the connections' publish budgets this bounds the memory of a slow rollover.
+/// Maximum number of bytes queued during a rollover. Together with the connections' publish budgets, this
+/// bounds the memory that a slow rollover uses.
 pub(super) const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// A bounded queue in order of position.
+/// A bounded FIFO queue of entries that wait for the next ledger.
 #[derive(Debug)]
 pub(super) struct AppendQueue {
-    /// Each with its prefix.
+    /// The queued entries as pairs of an optional prefix and the payload.
     entries: VecDeque<(Option<Bytes>, Bytes)>,
     bytes: usize,
     limit_entries: usize,
@@ -33,8 +35,8 @@ impl AppendQueue {
         self.bytes
     }
 
-    /// Takes the entry and gives its index in the ledger to come, or gives the entry back when full. One entry always
-    /// fits, however large.
+    /// Queues an entry and returns its entry id in the next ledger. Returns the entry as the error if the
+    /// queue is full. An empty queue accepts an entry of any size.
     pub(super) fn push(&mut self, prefix: Option<Bytes>, entry: Bytes) -> Result<u64, Bytes> {
         let full = self.entries.len() >= self.limit_entries
             || (!self.entries.is_empty() && self.bytes + entry.len() > self.limit_bytes);
@@ -46,7 +48,7 @@ impl AppendQueue {
         Ok(self.entries.len() as u64 - 1)
     }
 
-    /// All of it, oldest first.
+    /// Returns all queued entries, oldest first.
     pub(super) fn into_entries(self) -> impl Iterator<Item = (Option<Bytes>, Bytes)> {
         self.entries.into_iter()
     }
@@ -72,9 +74,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_gives_the_entry_back() {
+    fn a_full_queue_returns_the_entry() {
         let mut queue = AppendQueue::new(2, 4);
-        assert_eq!(queue.push(None, Bytes::from_static(b"12345")), Ok(0), "one always fits");
+        assert_eq!(
+            queue.push(None, Bytes::from_static(b"12345")),
+            Ok(0),
+            "an empty queue accepts an entry of any size"
+        );
         assert_eq!(queue.push(None, Bytes::from_static(b"x")), Err(Bytes::from_static(b"x")));
         let mut queue = AppendQueue::new(1, 4);
         queue.push(None, Bytes::new()).unwrap();

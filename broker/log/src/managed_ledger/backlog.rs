@@ -1,13 +1,14 @@
-//! The size of a backlog in bytes, and the position to skip to for a smaller one.
+//! Computes the size of a backlog in bytes, and the position to skip to in order to shrink a backlog.
 //!
-//! The size of a ledger is known as a whole; within a ledger, entries count as equally large.
+//! Only the total size of each ledger is known, so estimates assume that all entries of a ledger have the
+//! same size.
 
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use super::mark_delete::MarkDelete;
 use super::shell::ManagedLedger;
 
-/// A ledger's confirmed entries and their bytes.
+/// The number of confirmed entries in a ledger, and the ledger's size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) id: LedgerId,
@@ -16,18 +17,22 @@ pub(super) struct Extent {
 }
 
 impl ManagedLedger {
-    /// Bytes of the confirmed entries after the mark, about.
+    /// Estimates the bytes of the confirmed entries after `mark`.
     pub fn bytes_after(&self, mark: MarkDelete) -> u64 {
         bytes_after(&self.extents(), mark)
     }
 
-    /// The same, exactly: bytes of the ledger that the mark is in and of those after it, and the entry up to which that
-    /// ledger's bytes are to be taken off (see [`MlReader::length_at`](super::MlReader::length_at)).
+    /// Returns the inputs for computing the exact backlog size after `mark`.
+    ///
+    /// The first value is the total size of the mark's ledger and all later ledgers. The second is the last
+    /// consumed entry of the mark's ledger. The caller subtracts
+    /// [`MlReader::length_at`](super::MlReader::length_at) of that entry.
     pub fn bytes_around(&self, mark: MarkDelete) -> (u64, Option<Position>) {
         bytes_around(&self.extents(), mark)
     }
 
-    /// The last entry to let go of so that no more than `bytes` remain after it; `None` when no more do.
+    /// Returns the last entry to drop so that at most `bytes` remain after it, or `None` if the log is
+    /// already within that size.
     pub fn position_leaving(&self, bytes: u64) -> Option<Position> {
         position_leaving(&self.extents(), bytes)
     }
@@ -39,7 +44,8 @@ impl ManagedLedger {
             let entries = info.entries().unwrap_or(confirmed);
             let bytes = match info.state {
                 super::LedgerState::Closed { size, .. } => size,
-                // A ledger that is being closed is counted with the next one, or soon closed.
+                // During a rollover this includes the bytes queued for the next ledger. The error lasts only
+                // until the ledger is closed.
                 _ if entries > 0 => self.tail.open_bytes(),
                 _ => 0,
             };
@@ -71,20 +77,20 @@ fn bytes_around(extents: &[Extent], mark: MarkDelete) -> (u64, Option<Position>)
     (later + own.map_or(0, |own| own.bytes), before)
 }
 
-/// Entries of the ledger after the mark, which is in it.
+/// Returns the number of entries after `mark` in the ledger that contains `mark`.
 fn after(extent: &Extent, mark: MarkDelete) -> u64 {
     extent.entries.saturating_sub(mark.next_position().entry_id.0)
 }
 
 fn position_leaving(extents: &[Extent], bytes: u64) -> Option<Position> {
-    let mut room = bytes;
+    let mut bytes_left = bytes;
     for extent in extents.iter().rev().filter(|extent| extent.entries > 0) {
-        if extent.bytes > room {
-            let kept = u128::from(extent.entries) * u128::from(room) / u128::from(extent.bytes);
+        if extent.bytes > bytes_left {
+            let kept = u128::from(extent.entries) * u128::from(bytes_left) / u128::from(extent.bytes);
             let gone = extent.entries - u64::try_from(kept).unwrap_or(extent.entries);
             return gone.checked_sub(1).map(|last| Position::new(extent.id, EntryId(last)));
         }
-        room -= extent.bytes;
+        bytes_left -= extent.bytes;
     }
     None
 }
@@ -134,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_remains_fits() {
+    fn the_remaining_entries_fit_the_size_limit() {
         let cases = [
             (500, None),
             (450, Some(at(1, 4))),

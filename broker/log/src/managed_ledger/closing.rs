@@ -8,30 +8,34 @@ use super::ledger_list::LedgerState;
 use super::mark_delete::MarkDelete;
 use super::shell::ManagedLedger;
 use super::tail::Tail;
-use super::trim::{self, Last};
+use super::trim::{self, LastLedger};
 
 impl ManagedLedger {
-    /// Waits for all appends, closes the ledger and writes its end down, so that the next owner has nothing to recover.
+    /// Waits for all pending appends, closes the current ledger and records its end, so that the next owner
+    /// has nothing to recover.
     ///
     /// # Errors
-    /// When something failed before or meanwhile: the next owner recovers. Nothing confirmed is lost.
+    ///
+    /// Fails if the managed ledger has failed before or during the close. The next owner then recovers the
+    /// ledger, and no confirmed entry is lost.
     pub async fn close(self) -> Result<(), MlError> {
         self.close_read(None).await
     }
 
-    /// [`Self::close`], and also deletes consumed ledgers, the last one included. `slowest` is the lowest
-    /// durable mark-delete position; `None` keeps the last ledger for readers without a durable cursor.
+    /// Closes like [`Self::close`], but deletes the current ledger if it is the only one, fully consumed and
+    /// not retained. `slowest` is the lowest durable mark-delete position. `None` keeps the ledger for
+    /// readers without a durable cursor.
     pub async fn close_read(mut self, slowest: Option<MarkDelete>) -> Result<(), MlError> {
         self.stopping = true;
         self.quiesce().await?;
-        if !self.end_in_one_step(slowest).await? {
+        if !self.close_in_one_transaction(slowest).await? {
             self.stop().await?;
             self.settle().await?;
         }
         Ok(())
     }
 
-    /// Waits until nothing is under way; nothing new begins.
+    /// Waits until all appends are confirmed and no rollover or metadata write is in progress.
     async fn quiesce(&mut self) -> Result<(), MlError> {
         loop {
             if let Some(error) = &self.failed {
@@ -52,9 +56,9 @@ impl ManagedLedger {
         }
     }
 
-    /// Closes the ledger in use and records its end in one transaction, or deletes it if it is empty or
-    /// consumed. False if that must be done step by step.
-    async fn end_in_one_step(&mut self, slowest: Option<MarkDelete>) -> Result<bool, MlError> {
+    /// Closes the current ledger and records its end in one transaction, or deletes the ledger if it is empty
+    /// or consumed. Returns false if the caller must close it step by step instead.
+    async fn close_in_one_transaction(&mut self, slowest: Option<MarkDelete>) -> Result<bool, MlError> {
         let Tail::Writing { writer, .. } = &self.tail else { return Ok(false) };
         let Some((closed, close)) = writer.closing() else { return Ok(false) };
         let (id, closed_at_ms) = (writer.id(), self.env.clock.unix_ms());
@@ -65,7 +69,13 @@ impl ManagedLedger {
                 let mut list = self.ledgers().clone();
                 list.set_state(id, state);
                 let released = |slowest| {
-                    trim::trimmable(&list, Some(slowest), self.config.retention, Last::MayGo, closed_at_ms)
+                    trim::trimmable(
+                        &list,
+                        Some(slowest),
+                        self.config.retention,
+                        LastLedger::MayDelete,
+                        closed_at_ms,
+                    )
                 };
                 let is_last = list.iter().next_back().is_some_and(|(last, _)| last == id);
                 match is_last && list.len() == 1 && slowest.is_some_and(|slowest| released(slowest) == [id]) {
@@ -76,13 +86,14 @@ impl ManagedLedger {
         };
         match self.env.metadata.transact(vec![put, end]).await {
             Ok(_) => Ok(true),
-            // Nothing was written. The ledger's copies may have been moved meanwhile, or there is a newer owner.
+            // The transaction wrote nothing. Either re-replication changed the ledger's metadata, or another
+            // broker owns the topic.
             Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Lets a rollover that is under way finish, then closes the ledger in use.
+    /// Waits for any rollover in progress to finish, then closes the current ledger.
     pub(super) async fn stop(&mut self) -> Result<(), MlError> {
         self.stopping = true;
         loop {
@@ -92,7 +103,7 @@ impl ManagedLedger {
             if self.creating.is_none() && self.prepared.is_none() {
                 match self.tail {
                     Tail::Idle => return Ok(()),
-                    Tail::Writing { .. } => self.seal_for_good(),
+                    Tail::Writing { .. } => self.seal_without_rollover(),
                     _ => {}
                 }
             }
@@ -101,7 +112,7 @@ impl ManagedLedger {
         }
     }
 
-    pub(super) fn seal_for_good(&mut self) {
+    pub(super) fn seal_without_rollover(&mut self) {
         if let Some((id, entries)) = self.tail.seal(None) {
             self.info.record_mut().list.set_state(id, LedgerState::Sealed { entries });
         }

@@ -1,11 +1,14 @@
-//! Released methods that the product does not use.
+//! Keeps released methods and names that the product does not use.
 //!
-//! Only code written against a release calls them. No other module may depend on this one.
+//! Only code written against a release uses them. No other module may depend on this one.
 
 use magnetar_proto::ids::{EntryId, Position};
 
 use super::tail::{self, Tail};
 use super::{Found, LedgerList, ManagedLedger, MarkDelete, MlError, StoredLedgers};
+
+/// The released name of [`AppendErrorKind`](super::AppendErrorKind).
+pub use super::error::AppendErrorKind as Refusal;
 
 impl Found {
     /// Returns whether the last owner closed the managed ledger, or true if there was no owner.
@@ -34,8 +37,9 @@ impl LedgerList {
 }
 
 impl ManagedLedger {
-    /// Opens the managed ledger again after [`MlEvent::Failed`](super::MlEvent::Failed). Unconfirmed entries may or
-    /// may not be there, and earlier readers must be replaced. After an error the managed ledger stays failed.
+    /// Reopens the managed ledger after [`MlEvent::Failed`](super::MlEvent::Failed). Unconfirmed entries may
+    /// or may not have survived, and existing readers must be replaced. If this fails, the managed ledger
+    /// stays in the failed state.
     #[deprecated(note = "use `ManagedLedger::open`")]
     pub async fn reopen(&mut self) -> Result<(), MlError> {
         *self = Self::open(self.env.clone(), &self.name, self.config.clone()).await?;

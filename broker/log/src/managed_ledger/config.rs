@@ -1,4 +1,4 @@
-//! Settings of a managed ledger, and the components that it uses.
+//! Defines the settings of a managed ledger and the components that it depends on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,60 +10,62 @@ use magnetar_common::random::SharedRandom;
 use magnetar_ledger::placement::Isolation;
 use magnetar_ledger::{Client, LedgerOptions};
 
-/// The components a managed ledger and its cursors stand on.
+/// The components that a managed ledger and its cursors depend on.
 #[derive(Clone)]
 pub struct MlEnv {
-    /// Ledgers.
+    /// The client that creates, reads and deletes ledgers.
     pub ledgers: Client,
-    /// The store that lists them.
+    /// The metadata store that holds the records of managed ledgers and cursors.
     pub metadata: SharedMetadata,
-    /// Time.
+    /// The clock for timeouts, ledger ages and retention.
     pub clock: SharedClock,
-    /// Draws the number by which owners of a managed ledger are told apart.
+    /// The source of the random numbers that distinguish the successive owners of a managed ledger.
     pub random: SharedRandom,
 }
 
-/// How long consumed entries are kept. A consumed ledger goes when either limit says so.
+/// The retention policy for consumed entries. A consumed ledger is deleted when it exceeds either limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Kept this long after the ledger was closed; `None` means for ever.
+    /// Time for which a ledger is retained after it was closed. `None` means no time limit.
     pub time: Option<Duration>,
-    /// The newest bytes that are kept; `None` means all.
+    /// Number of most recent bytes to retain. `None` means no size limit.
     pub size_bytes: Option<u64>,
 }
 
 impl Retention {
-    /// Consumed entries go at once: Pulsar's default.
+    /// No retention: consumed ledgers are deleted at once. This is Pulsar's default.
     pub const NONE: Self = Self { time: Some(Duration::ZERO), size_bytes: Some(0) };
 }
 
-/// On how many bookies a ledger lies.
+/// The replication settings of a ledger: ensemble size, write quorum and ack quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorums {
-    /// Bookies per ledger.
+    /// Ensemble size: the number of bookies across which a ledger is striped.
     pub ensemble: u32,
-    /// Copies of an entry.
+    /// Write quorum: the number of replicas of each entry.
     pub write: u32,
-    /// Copies that must be durable before an entry is confirmed.
+    /// Ack quorum: the number of replicas that must be durable before an entry is confirmed.
     pub ack: u32,
 }
 
-/// The numbers of a managed ledger.
+/// The settings of a managed ledger.
 #[derive(Clone, Debug)]
 pub struct MlConfig {
-    /// Of new ledgers. Default 3, 3 and 2.
+    /// Replication settings for new ledgers. The default is an ensemble of 3, a write quorum of 3 and an ack
+    /// quorum of 2.
     pub quorums: Quorums,
-    /// A ledger of this many entries is rolled over. Default 50 000.
+    /// Number of entries at which a ledger is rolled over. The default is 50,000.
     pub max_entries_per_ledger: u64,
-    /// A ledger of this many bytes is rolled over. Default 2 GiB.
+    /// Size in bytes at which a ledger is rolled over. The default is 2 GiB.
     pub max_bytes_per_ledger: u64,
-    /// A ledger this old is rolled over once it has an entry. Default 4 h.
+    /// Age at which a non-empty ledger is rolled over. The default is 4 hours.
     pub max_ledger_age: Duration,
-    /// How long consumed entries are kept.
+    /// The retention policy for consumed entries.
     pub retention: Retention,
-    /// The password of the ledgers. Default empty, as Pulsar's.
+    /// The password of the ledgers. The default is empty, as in Pulsar.
     pub password: Bytes,
-    /// Which bookies new ledgers may lie on; those there are stay where they are. Default any.
+    /// The bookies on which new ledgers may be placed. Existing ledgers are not moved. The default allows all
+    /// bookies.
     pub isolation: Isolation,
 }
 
@@ -82,7 +84,7 @@ impl Default for MlConfig {
 }
 
 impl MlConfig {
-    /// Options for a new ledger of `managed_ledger`, or of one of its cursors.
+    /// Returns the options for a new ledger of `managed_ledger`, or of its cursor named `cursor`.
     pub fn ledger_options(&self, managed_ledger: &str, cursor: Option<&str>) -> LedgerOptions {
         let mut custom = BTreeMap::from([
             ("application".to_owned(), Bytes::from_static(b"pulsar")),

@@ -1,5 +1,5 @@
-//! Deletes a managed ledger. Each ledger leaves the metadata store in the same transaction as its place in the list, so a
-//! crash leaves no ledger that nothing names and that would keep its messages on the bookies.
+//! Deletes a managed ledger. Each ledger's metadata is deleted in the transaction that removes it from the
+//! ledger list, so a crash leaves no orphaned ledger whose messages would stay on the bookies.
 
 use magnetar_common::metadata::{MetadataError, Op, SharedMetadata, Version};
 use magnetar_ledger::Client;
@@ -9,7 +9,8 @@ use super::error::MlError;
 use super::shell::ManagedLedger;
 use super::tail::Tail;
 
-/// Ledgers deleted in one transaction. By default etcd accepts 128 operations.
+/// Maximum number of ledgers deleted in one transaction. By default etcd accepts 128 operations per
+/// transaction.
 pub(super) const LEDGERS_PER_TRANSACTION: usize = 100;
 
 impl ManagedLedger {
@@ -20,10 +21,13 @@ impl ManagedLedger {
         Ok(())
     }
 
-    /// Deletes the topic's record and its ledgers, confirmed or not. The cursors must be gone.
+    /// Deletes the topic's record and all its ledgers, including unconfirmed entries. The caller must delete
+    /// the cursors first.
     ///
     /// # Errors
-    /// [`MlError::Fenced`] when another broker has taken the topic over. Nothing is deleted after that.
+    ///
+    /// Returns [`MlError::Fenced`] if another broker has taken the topic over. Nothing more is deleted in
+    /// that case.
     pub async fn delete(mut self) -> Result<(), MlError> {
         self.stop_changes().await?;
         self.tail = Tail::Idle;

@@ -1,54 +1,54 @@
-//! Errors of a managed ledger.
+//! Defines the error types of managed ledger operations.
 
 use bytes::Bytes;
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::LedgerError;
 
-/// Why a managed ledger's operation failed.
+/// An error from a managed ledger operation.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MlError {
-    /// Another owner has changed the topic's record: this one must stop, and look up who owns the topic.
-    #[error("managed ledger {0} has a newer owner")]
+    /// Another broker has changed the topic's record. The caller must stop and look up the topic's owner.
+    #[error("managed ledger {0} is fenced because another broker has taken the topic over")]
     Fenced(String),
-    /// The topic's record cannot be understood.
-    #[error("the record of {name} cannot be understood: {reason}")]
+    /// The topic's record in the metadata store cannot be decoded or is inconsistent.
+    #[error("the metadata of {name} is corrupt: {reason}")]
     Corrupt {
-        /// Which record.
+        /// The name of the managed ledger.
         name: String,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
-    /// A ledger failed: open the managed ledger anew.
+    /// A ledger operation failed. The caller must reopen the managed ledger.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
-    /// The metadata store failed: try again later.
+    /// A metadata store operation failed. The caller may retry later.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
-/// Why an entry is not taken.
+/// The reason why an append was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// No ledger takes appends yet: wait for [`super::ManagedLedger::make_writable`].
+pub enum AppendErrorKind {
+    /// No ledger is open for appends yet. Wait for [`super::ManagedLedger::make_writable`].
     #[error("no ledger is open for appends yet")]
     NotWritable,
-    /// A new ledger is being opened and as much waits for it as may.
-    #[error("too much waits for a new ledger")]
+    /// Too many entries are waiting for a rollover to finish, or for the ledger's writer to accept them.
+    #[error("the queue of pending appends is full")]
     QueueFull,
     /// The topic is terminated.
     #[error("the topic is terminated")]
     Terminated,
-    /// The managed ledger has failed: open it anew.
+    /// The managed ledger has failed and must be reopened.
     #[error("the managed ledger has failed")]
     Failed,
 }
 
-/// A refused append: gives the entry back.
+/// A rejected append. The error returns the entry to the caller.
 #[derive(Debug, thiserror::Error)]
-#[error("the entry is not taken: {reason}")]
+#[error("the append was rejected: {reason}")]
 pub struct AppendRefused {
-    /// Why.
-    pub reason: Refusal,
-    /// What was to be appended.
+    /// The reason for the rejection.
+    pub reason: AppendErrorKind,
+    /// The entry that was not appended.
     pub entry: Bytes,
 }

@@ -1,4 +1,4 @@
-//! Expiry of single entries, and notes in the record that nobody waits for.
+//! Expires individual entries, and updates the managed ledger's record without waiting for the write.
 
 use magnetar_proto::ids::{LedgerId, Position};
 
@@ -6,14 +6,15 @@ use super::info::Unused;
 use super::mark_delete::MarkDelete;
 use super::shell::ManagedLedger;
 use super::tail::Tail;
-use super::trim::{self, Last};
+use super::trim::{self, LastLedger};
 
 impl ManagedLedger {
-    /// Hides the entries up to this confirmed one from readers, and has that recorded. A later trim deletes their ledgers. No
-    /// durable cursor may still need them.
+    /// Hides all entries up to and including `last` from readers, and schedules a write of that position. A
+    /// later trim deletes their ledgers. `last` must be confirmed, and no durable cursor may still need the
+    /// entries.
     pub fn expire(&mut self, last: Position) {
         let list = self.ledgers();
-        assert!(Some(last) <= list.last_confirmed(), "only confirmed entries expire");
+        assert!(Some(last) <= list.last_confirmed(), "only confirmed entries may expire");
         if Some(last) <= list.expired() || list.get(last.ledger_id).is_none() {
             return;
         }
@@ -21,19 +22,22 @@ impl ManagedLedger {
         let is_all = matches!(&self.tail, Tail::Writing { writer, .. }
             if writer.id() == last.ledger_id && writer.last_add_pushed() == Some(last.entry_id));
         if is_all && self.creating.is_none() && self.prepared.is_none() && !self.stopping {
-            // The next append opens a ledger. Until then the topic takes no space.
-            self.seal_for_good();
+            // All entries of the current ledger have expired. Closing it lets the topic use no space until
+            // the next append opens a ledger.
+            self.seal_without_rollover();
         }
         self.update_view();
     }
 
-    /// The last ledger that a trim may delete now, if every reader has a durable cursor.
+    /// Returns the newest ledger that a trim could delete now, assuming that every reader has a durable
+    /// cursor.
     pub fn last_trimmable(&self, slowest: Option<MarkDelete>) -> Option<LedgerId> {
         let now_ms = self.env.clock.unix_ms();
-        trim::trimmable(self.ledgers(), slowest, self.config.retention, Last::MayGo, now_ms).pop()
+        trim::trimmable(self.ledgers(), slowest, self.config.retention, LastLedger::MayDelete, now_ms).pop()
     }
 
-    /// Sets or removes a property without waiting. The change is durable no later than any change that follows it.
+    /// Sets or removes a property without waiting for the write. The change becomes durable no later than any
+    /// subsequent change.
     pub fn note_property(&mut self, key: &str, value: Option<String>) {
         if self.property(key) != value.as_deref() {
             self.info.change(|record| match value {
@@ -43,17 +47,19 @@ impl ManagedLedger {
         }
     }
 
-    /// Sets a property that is written with the next change of the record, and is lost if there is none.
+    /// Sets a property in memory only. It is persisted with the next change of the record, and is lost if
+    /// there is none.
     pub fn note_property_lazily(&mut self, key: &str, value: String) {
         self.info.record_mut().properties.insert(key.to_owned(), value);
     }
 
-    /// The previous owner's note that the topic had no client.
+    /// Returns the period without clients that the previous owner recorded for the topic, if any.
     pub fn found_unused(&self) -> Option<Unused> {
         self.info.found_unused
     }
 
-    /// Leaves that note for the next owner. Call it only when no client can come any more.
+    /// Records for the next owner that the topic has no clients. Call this only when no client can connect
+    /// any more.
     pub fn note_unused(&mut self, unused: Unused) {
         self.info.change(|record| record.unused = Some(unused));
     }

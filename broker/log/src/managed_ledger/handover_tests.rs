@@ -1,4 +1,5 @@
-//! Handing a managed ledger over from one owner to the next, in one transaction each.
+//! Tests the handover of a managed ledger, which takes one transaction by the old owner and one by the new
+//! owner.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +44,11 @@ async fn a_topic_changes_its_owner_by_a_write_of_the_old_one_and_one_of_the_new_
     let mut positions = append(&mut first, 0..3).await;
     let version = record_version(&cluster).await;
     let of_ledger = cluster.env.metadata.get(&ledger_path(*listed(&first).first().unwrap())).await.unwrap();
-    assert_eq!(of_ledger.map(|value| value.version.0), Some(version), "made together with its first ledger");
+    assert_eq!(
+        of_ledger.map(|value| value.version.0),
+        Some(version),
+        "the record is created together with its first ledger"
+    );
     let mut changes = cluster.env.metadata.watch(&layout::managed_ledger(NAME));
     first.close().await.unwrap();
     let mut second = open_to_write(&cluster).await;
@@ -61,9 +66,10 @@ async fn a_topic_changes_its_owner_by_a_write_of_the_old_one_and_one_of_the_new_
     cluster.stop().await;
 }
 
-/// A cursor at the end of a topic stands behind its newest ledger, which goes if it stays empty.
+/// A cursor at the end of a topic points into the newest ledger, which is deleted if it stays empty. A later
+/// ledger must therefore have a higher id.
 #[tokio::test]
-async fn a_ledger_that_was_made_and_deleted_since_the_look_leaves_no_room_for_a_lower_id() {
+async fn a_reserved_id_is_not_used_after_a_higher_ledger_was_created_and_deleted() {
     let cluster = Cluster::start().await;
     let found = ManagedLedger::look(&cluster.env, NAME, true).await.unwrap();
     let between = open_to_write(&cluster).await;
@@ -74,13 +80,14 @@ async fn a_ledger_that_was_made_and_deleted_since_the_look_leaves_no_room_for_a_
         ManagedLedger::open_found(cluster.env.clone(), NAME, MlConfig::default(), found).await.unwrap();
     let position = append(&mut opened, 0..1).await[0];
     assert!(position.ledger_id > gone);
-    assert!(!end.covers(position), "the cursor would never deliver it");
+    assert!(!end.covers(position), "the cursor would never deliver the new entry");
     cluster.stop().await;
 }
 
-/// Its place in the list and the ledger go in one step, which may come between the two reads of the next owner.
+/// An empty ledger is deleted and removed from the list in one transaction, which may happen between the next
+/// owner's two reads.
 #[tokio::test]
-async fn an_empty_ledger_that_went_since_the_look_is_no_hindrance_and_one_that_is_only_missing_is() {
+async fn opening_tolerates_a_concurrently_deleted_empty_ledger_but_not_a_missing_one() {
     let cluster = Cluster::start().await;
     let first = open_to_write(&cluster).await;
     let found = ManagedLedger::look(&cluster.env, NAME, true).await.unwrap();
@@ -90,16 +97,18 @@ async fn an_empty_ledger_that_went_since_the_look_is_no_hindrance_and_one_that_i
     assert!(second.is_writable());
     let missing = *listed(&second).first().unwrap();
     cluster.env.ledgers.delete(missing).await.unwrap();
-    let Err(error) = open_with(&cluster, cluster.env.clone()).await else { panic!("{missing} is gone") };
+    let Err(error) = open_with(&cluster, cluster.env.clone()).await else {
+        panic!("opening must fail because ledger {missing} does not exist")
+    };
     assert!(matches!(error, MlError::Ledger(_)), "{error}");
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn an_id_that_somebody_took_is_replaced() {
+async fn a_reserved_id_that_is_already_in_use_is_replaced() {
     let cluster = Cluster::start().await;
     let found = ManagedLedger::look(&cluster.env, NAME, true).await.unwrap();
-    // The next id is that of the ledger to be made, plus one.
+    // The next id is one higher than the id that was reserved for the new ledger.
     let next = cluster.env.ledgers.new_id().await.unwrap();
     let taken = LedgerId(next.0 - 1);
     let options = MlConfig::default().ledger_options("another", None);
@@ -123,19 +132,20 @@ async fn a_terminated_topic_is_opened_without_a_ledger_to_write_to() {
     cluster.stop().await;
 }
 
-/// The crash is put before and behind every write of an owner that opens the topic, writes to it, and hands it on.
+/// Injects a crash before and after each metadata write of an owner that opens the topic, appends to it and
+/// closes it.
 #[tokio::test]
 async fn wherever_an_owner_crashes_every_ledger_is_listed_and_every_listed_one_is_there() {
     let cluster = Cluster::start().await;
     let mut written = 0;
     for (crash, applies) in (0..4).flat_map(|crash| [(crash, false), (crash, true)]) {
-        let env = cluster.env_lost_after(crash, applies);
+        let env = cluster.env_failing_after(crash, applies);
         if let Ok(mut owner) = open_with(&cluster, env).await {
             if applies {
                 append(&mut owner, written..written + 2).await;
                 written += 2;
             }
-            // Whether it hears of its own end makes no difference.
+            // The result is the same whether or not the close reports an error.
             let _ = owner.close().await;
         }
         let next = cluster.open(MlConfig::default()).await;
@@ -143,11 +153,11 @@ async fn wherever_an_owner_crashes_every_ledger_is_listed_and_every_listed_one_i
         assert_eq!(read_all(&next).await.len(), written);
         drop(next);
     }
-    assert!(written > 2, "some of them wrote");
+    assert!(written > 2, "several of the crashing owners appended entries");
     cluster.stop().await;
 }
 
-/// A ledger that no list names would keep expired messages on the bookies for good.
+/// An orphaned ledger would keep expired messages on the bookies forever.
 #[tokio::test]
 async fn a_crash_during_a_trim_leaves_no_ledger_that_the_list_does_not_name() {
     let cluster = Cluster::start().await;
@@ -158,7 +168,7 @@ async fn a_crash_during_a_trim_leaves_no_ledger_that_the_list_does_not_name() {
         owner.close().await.unwrap();
     }
     let mut changes = cluster.env.metadata.watch(&layout::managed_ledger(NAME));
-    let mut owner = open_with(&cluster, cluster.env_lost_after(1, true)).await.unwrap();
+    let mut owner = open_with(&cluster, cluster.env_failing_after(1, true)).await.unwrap();
     changes.next().await;
     assert_eq!(owner.trim(last.map(MarkDelete::from)), 3);
     // The owner never learns that its write was applied.
@@ -187,17 +197,17 @@ async fn a_ledger_whose_record_was_changed_meanwhile_is_closed_step_by_step() {
     cluster.stop().await;
 }
 
-/// With equal bytes it could not be told whose write it was: the old owner took the new one's version for that of its own
-/// write, and fenced it with the next.
+/// Two owners must never write identical records. Otherwise the old owner could mistake the new owner's write
+/// for its own, and fence the new owner with its next write.
 #[tokio::test]
-async fn a_write_whose_answer_is_lost_is_not_taken_for_that_of_the_next_owner() {
+async fn an_owner_with_a_lost_response_does_not_mistake_the_next_owners_write_for_its_own() {
     let cluster = Cluster::start().await;
     let to_read = async |env: MlEnv| {
         let found = ManagedLedger::look(&cluster.env, NAME, false).await.unwrap();
         ManagedLedger::open_found(env, NAME, MlConfig::default(), found).await.unwrap()
     };
     let clock = ManualClock::new();
-    let mut old = to_read(MlEnv { clock: clock.clone(), ..cluster.env_lost_after(1, true) }).await;
+    let mut old = to_read(MlEnv { clock: clock.clone(), ..cluster.env_failing_after(1, true) }).await;
     let before = record_version(&cluster).await;
     let write = tokio::spawn(async move { old.set_property("a", "b").await });
     while record_version(&cluster).await == before {
@@ -205,7 +215,7 @@ async fn a_write_whose_answer_is_lost_is_not_taken_for_that_of_the_next_owner() 
     }
     let mut new = to_read(cluster.env.clone()).await;
     let version = record_version(&cluster).await;
-    // It tries again after a pause that may not have begun yet.
+    // The write retries after a backoff that may not have started yet, so the clock is advanced repeatedly.
     while !write.is_finished() {
         clock.advance(Duration::from_secs(1));
         tokio::task::yield_now().await;
@@ -218,7 +228,7 @@ async fn a_write_whose_answer_is_lost_is_not_taken_for_that_of_the_next_owner() 
 }
 
 #[tokio::test]
-async fn an_owner_that_was_overtaken_changes_nothing_when_it_closes() {
+async fn a_fenced_owner_changes_nothing_when_it_closes() {
     let cluster = Cluster::start().await;
     let mut old = open_to_write(&cluster).await;
     append(&mut old, 0..3).await;

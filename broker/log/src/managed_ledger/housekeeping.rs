@@ -1,4 +1,4 @@
-//! Trimming, properties and termination of a managed ledger.
+//! Trims and terminates a managed ledger, and manages its properties and statistics.
 
 use std::time::Duration;
 
@@ -12,118 +12,130 @@ use super::ledger_list::{LedgerInfo, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::shell::ManagedLedger;
 use super::tail::{Tail, entries_of};
-use super::trim::{self, Last};
+use super::trim::{self, LastLedger};
 
-/// A picture of a managed ledger, for statistics.
+/// A snapshot of a managed ledger's statistics.
 #[derive(Clone, Debug)]
 pub struct MlStats {
-    /// Its name.
+    /// The name of the managed ledger.
     pub name: String,
-    /// Upstream's name of the state, e.g. `LedgerOpened`.
+    /// The state under the name that Pulsar uses, such as `LedgerOpened`.
     pub state: &'static str,
-    /// Entries confirmed and not trimmed.
+    /// Number of confirmed entries that have not been trimmed or expired.
     pub entries: u64,
-    /// Bytes not trimmed.
+    /// Total size of the ledgers that have not been trimmed, in bytes.
     pub size_bytes: u64,
-    /// Entries that wait for a rollover, and their bytes.
+    /// Number of entries that are queued during a rollover, and their size in bytes.
     pub queued: (usize, usize),
-    /// The newest durable entry.
+    /// The position of the newest durable entry.
     pub last_confirmed: Option<Position>,
-    /// Where the topic ends, if it is terminated.
+    /// The end of the topic, if it is terminated.
     pub terminated: Option<MarkDelete>,
-    /// Each ledger: its id, entries (0 while open), bytes and time of closing in ms.
+    /// The id, entry count, size in bytes and close time (ms since the Unix epoch) of each ledger. The last
+    /// three are 0 until the ledger is closed.
     pub ledgers: Vec<(LedgerId, u64, u64, u64)>,
 }
 
 impl ManagedLedger {
-    /// Its name.
+    /// Returns the name of the managed ledger.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Bytes of all entries that are kept, those not yet confirmed included.
+    /// Returns the total size of all stored entries in bytes, including unconfirmed ones.
     pub fn size_bytes(&self) -> u64 {
         self.ledgers().iter().map(|(_, info)| info.closed_size()).sum::<u64>() + self.tail.open_bytes()
     }
 
-    /// Changes how long consumed entries are kept, from the next trim on.
+    /// Sets the retention policy, which takes effect at the next trim.
     pub fn set_retention(&mut self, retention: Retention) {
         self.config.retention = retention;
     }
 
-    /// Ledgers that are made from now on lie on these bookies.
+    /// Sets the bookies on which new ledgers may be placed. Existing ledgers are not moved.
     pub fn set_isolation(&mut self, isolation: Isolation) {
         self.config.isolation = isolation;
     }
 
-    /// Ledgers that are made from now on lie on so many bookies.
+    /// Sets the ensemble size and quorums for new ledgers. Existing ledgers keep theirs.
     pub fn set_quorums(&mut self, quorums: Quorums) {
         self.config.quorums = quorums;
     }
 
-    /// How long consumed entries are kept.
+    /// Returns the retention policy for consumed entries.
     pub fn retention(&self) -> Retention {
         self.config.retention
     }
 
-    /// Deletes ledgers that are consumed and not retained, and rolls the current one over if it is old.
-    /// `slowest` is the lowest **durable** mark-delete position of all durable cursors, `None` if there are
-    /// none. Returns how many ledgers leave the list. [`Self::next`] deletes them in the transaction that writes the
-    /// list without them. If not all fit into one, [`MlEvent::Trimmable`](super::MlEvent::Trimmable) follows.
+    /// Deletes the ledgers that are consumed and not retained, and rolls the current ledger over if it is too
+    /// old.
+    ///
+    /// `slowest` is the lowest **durable** mark-delete position of all durable cursors, or `None` if there
+    /// are none. Returns the number of ledgers removed from the list. [`Self::next`] deletes them in the
+    /// transaction that writes the new list. If they do not all fit into one transaction,
+    /// [`MlEvent::Trimmable`](super::MlEvent::Trimmable) follows.
     pub fn trim(&mut self, slowest: Option<MarkDelete>) -> usize {
         self.roll_over_if_due();
-        self.let_go_of(slowest, Last::Stays)
+        self.delete_trimmable(slowest, LastLedger::Keep)
     }
 
-    /// [`Self::trim`] for a topic that only durable cursors read: the last ledger may be deleted too. It is
-    /// closed when nothing has been appended for a while. That needs no writable bookies: the next ledger is
-    /// created on [`Self::start_writing`].
+    /// Trims like [`Self::trim`], but may also delete the last ledger. Use this only if all readers have
+    /// durable cursors.
+    ///
+    /// The last ledger is closed once it is consumed and has been idle for a while. Closing needs no writable
+    /// bookies, because the next ledger is not created until [`Self::start_writing`].
     pub fn trim_all(&mut self, slowest: MarkDelete) -> usize {
         self.close_if_idle(slowest);
         self.roll_over_if_due();
-        self.let_go_of(Some(slowest), Last::MayGo)
+        self.delete_trimmable(Some(slowest), LastLedger::MayDelete)
     }
 
-    /// Like [`Self::trim`], but only for ledgers that were closed at least `age` before the newest closed one.
+    /// Trims like [`Self::trim`], but deletes only ledgers that were closed at least `age` before the newest
+    /// closed ledger.
     pub fn trim_older(&mut self, slowest: Option<MarkDelete>, age: Duration) -> usize {
         let (list, now_ms) = (self.ledgers(), self.env.clock.unix_ms());
         let closed = |id| list.span(id).1.map(Duration::from_millis);
         let newest = list.iter().rev().find_map(|(id, _)| closed(id));
-        let trimmable = trim::trimmable(list, slowest, self.config.retention, Last::Stays, now_ms);
-        let gone = trimmable.into_iter().take_while(|id| closed(*id).map(|at| at + age) <= newest).collect();
-        self.let_go(gone)
+        let trimmable = trim::trimmable(list, slowest, self.config.retention, LastLedger::Keep, now_ms);
+        let ledgers_to_delete =
+            trimmable.into_iter().take_while(|id| closed(*id).map(|at| at + age) <= newest).collect();
+        self.start_deleting(ledgers_to_delete)
     }
 
-    fn let_go_of(&mut self, slowest: Option<MarkDelete>, last: Last) -> usize {
+    fn delete_trimmable(&mut self, slowest: Option<MarkDelete>, last: LastLedger) -> usize {
         let now_ms = self.env.clock.unix_ms();
-        let gone = trim::trimmable(self.ledgers(), slowest, self.config.retention, last, now_ms);
-        self.let_go(gone)
+        let ledgers_to_delete = trim::trimmable(self.ledgers(), slowest, self.config.retention, last, now_ms);
+        self.start_deleting(ledgers_to_delete)
     }
 
-    /// Deletes the ledgers up to the one with `last` as soon as every durable cursor has passed them,
-    /// whatever the retention. Closes the ledger in use for that.
+    /// Deletes the ledgers up to and including the one that contains `last`, ignoring retention, provided
+    /// that every durable cursor has passed them. Closes the current ledger if it is one of them.
     pub fn trim_up_to(&mut self, slowest: Option<MarkDelete>, last: Position) -> usize {
         let in_use = matches!(&self.tail, Tail::Writing { writer, .. } if writer.id() <= last.ledger_id);
         if in_use && self.creating.is_none() && self.prepared.is_none() {
-            self.seal_for_good();
+            self.seal_without_rollover();
         }
         let now_ms = self.env.clock.unix_ms();
-        let mut gone = trim::trimmable(self.ledgers(), slowest, Retention::NONE, Last::MayGo, now_ms);
-        gone.retain(|id| *id <= last.ledger_id);
-        self.let_go(gone)
+        let mut ledgers_to_delete =
+            trim::trimmable(self.ledgers(), slowest, Retention::NONE, LastLedger::MayDelete, now_ms);
+        ledgers_to_delete.retain(|id| *id <= last.ledger_id);
+        self.start_deleting(ledgers_to_delete)
     }
 
-    /// No bookie holds anything of a listed ledger: it was trimmed after the backup to which the metadata
-    /// store was restored. It leaves the list, or subscriptions would wait for its entries for ever.
-    pub(super) fn on_gone(&mut self, ledger: LedgerId) {
+    /// Removes a closed ledger that no bookie stores from the list, so that subscriptions do not wait forever
+    /// for its entries. This happens when the metadata store is restored from a backup that was taken before
+    /// the ledger was trimmed.
+    pub(super) fn on_ledger_missing(&mut self, ledger: LedgerId) {
         let is_closed = |info: &LedgerInfo| matches!(info.state, LedgerState::Closed { .. });
-        if self.ledgers().get(ledger).is_some_and(is_closed) && self.let_go(vec![ledger]) > 0 {
-            tracing::warn!(topic = self.name, %ledger, "no bookie holds a ledger of this topic any more; it is passed over");
+        if self.ledgers().get(ledger).is_some_and(is_closed) && self.start_deleting(vec![ledger]) > 0 {
+            tracing::warn!(topic = self.name, %ledger, "no bookie stores this ledger of the topic; removing it from the topic and skipping its \
+                 entries");
         }
     }
 
-    /// When [`Self::trim`] may have something to do for no other reason than time: the ledger in use is old, or retention
-    /// of the first one ends. With `read_by_all` the same for [`Self::trim_all`].
+    /// Returns the next time at which [`Self::trim`] may have work only because time has passed: the current
+    /// ledger reaches its maximum age, or the retention of the first ledger ends. With `read_by_all`, returns
+    /// the same for [`Self::trim_all`].
     pub fn tidy_deadline(&self, slowest: Option<MarkDelete>, read_by_all: bool) -> Option<Duration> {
         let (now, now_ms) = (self.env.clock.now(), self.env.clock.unix_ms());
         let old = match &self.tail {
@@ -132,51 +144,54 @@ impl ManagedLedger {
             }
             _ => None,
         };
-        let last = if read_by_all { Last::MayGo } else { Last::Stays };
+        let last = if read_by_all { LastLedger::MayDelete } else { LastLedger::Keep };
         let release = trim::next_release(self.ledgers(), slowest, self.config.retention, last);
         let release = release.map(|at_ms| now + Duration::from_millis(at_ms.saturating_sub(now_ms)));
         let idle = slowest.filter(|_| read_by_all).and_then(|slowest| self.idle_until(slowest));
         old.into_iter().chain(release).chain(idle).min()
     }
 
-    fn let_go(&mut self, mut gone: Vec<LedgerId>) -> usize {
-        if self.leaving.is_some() || self.failed.is_some() {
-            self.trim_missed |= !gone.is_empty();
+    fn start_deleting(&mut self, mut ledgers_to_delete: Vec<LedgerId>) -> usize {
+        if self.pending_deletion.is_some() || self.failed.is_some() {
+            self.trim_missed |= !ledgers_to_delete.is_empty();
             return 0;
         }
-        self.trim_missed |= gone.len() > LEDGERS_PER_TRANSACTION;
-        gone.truncate(LEDGERS_PER_TRANSACTION);
-        let count = gone.len();
+        self.trim_missed |= ledgers_to_delete.len() > LEDGERS_PER_TRANSACTION;
+        ledgers_to_delete.truncate(LEDGERS_PER_TRANSACTION);
+        let count = ledgers_to_delete.len();
         if count > 0 {
-            self.leaving = Some(self.info.drop_ledgers(&gone));
+            self.pending_deletion = Some(self.info.drop_ledgers(&ledgers_to_delete));
             self.update_view();
         }
         count
     }
 
-    /// Whether nothing is being written, made or deleted.
+    /// Returns whether no ledger is being created or deleted, the record is fully written and no event is
+    /// pending.
     pub fn is_at_rest(&self) -> bool {
-        let is_changing = self.creating.is_some() || self.prepared.is_some() || self.leaving.is_some();
+        let is_changing =
+            self.creating.is_some() || self.prepared.is_some() || self.pending_deletion.is_some();
         !is_changing && self.info.is_settled() && self.events.is_empty()
     }
 
-    /// A property of the topic.
+    /// Returns the value of a topic property.
     pub fn property(&self, key: &str) -> Option<&str> {
         self.info.record().properties.get(key).map(String::as_str)
     }
 
-    /// Sets a property; durable when this returns. If it is dropped early, the change is still made.
+    /// Sets a property, which is durable when this returns. The change is still made if the future is
+    /// dropped.
     pub async fn set_property(&mut self, key: &str, value: &str) -> Result<(), MlError> {
         self.change_properties(vec![(key.to_owned(), Some(value.to_owned()))]).await
     }
 
-    /// Every property of the topic.
+    /// Returns all properties of the topic.
     pub fn properties(&self) -> &std::collections::BTreeMap<String, String> {
         &self.info.record().properties
     }
 
-    /// Changes properties (`None` removes one); durable when this returns. If it is dropped early, the change is still
-    /// made.
+    /// Sets properties, or removes those whose value is `None`. The changes are durable when this returns,
+    /// and are still made if the future is dropped.
     pub async fn change_properties(&mut self, changes: Vec<(String, Option<String>)>) -> Result<(), MlError> {
         let generation = self.info.change(|record| {
             for (key, value) in changes {
@@ -189,14 +204,16 @@ impl ManagedLedger {
         self.wait_durable(generation).await
     }
 
-    /// Where the topic ends, if it is terminated.
+    /// Returns the end of the topic if it is terminated.
     pub fn terminated(&self) -> Option<MarkDelete> {
         self.info.record().terminated
     }
 
-    /// Ends the topic for good after what has been appended, and gives its end; durable when this returns. Idempotent.
-    /// Events that happen meanwhile are reported by [`Self::next`] afterwards. If it is dropped early, appends stay
-    /// refused until it is called again.
+    /// Terminates the topic permanently after the entries appended so far, and returns its end. The
+    /// termination is durable when this returns, and the call is idempotent.
+    ///
+    /// [`Self::next`] later reports the events that occur meanwhile. If the future is dropped, appends are
+    /// rejected and the caller must call this again to finish.
     pub async fn terminate(&mut self) -> Result<MarkDelete, MlError> {
         if let Some(end) = self.terminated() {
             return Ok(end);
@@ -208,16 +225,18 @@ impl ManagedLedger {
         Ok(end)
     }
 
-    /// Checks in the metadata store that this owner still has the topic.
+    /// Checks in the metadata store that this broker still owns the managed ledger.
     ///
-    /// # Errors [`MlError::Fenced`] when another broker has taken the topic over: stop, and change nothing
-    /// more.
+    /// # Errors
+    ///
+    /// Returns [`MlError::Fenced`] if another broker has taken the topic over. The caller must then stop and
+    /// change nothing more.
     pub async fn check_owner(&mut self) -> Result<(), MlError> {
         self.settle().await?;
         self.info.check_owner().await
     }
 
-    /// A picture for statistics.
+    /// Returns a snapshot of the managed ledger's statistics.
     pub fn stats(&self) -> MlStats {
         let ledgers = self.ledgers().iter().map(|(id, info)| match info.state {
             LedgerState::Closed { entries, size, closed_at_ms } => (id, entries, size, closed_at_ms),

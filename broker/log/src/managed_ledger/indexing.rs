@@ -1,5 +1,5 @@
-//! The index of a log: a number for each message, without gaps, that is never given twice. The list knows where each ledger
-//! begins and ends; how many messages an entry has is its owner's business.
+//! Numbers the messages of a log with consecutive indexes that are never reused. The ledger list stores the
+//! index range of each ledger. The caller supplies the number of messages in each entry.
 
 use std::fmt;
 
@@ -9,16 +9,18 @@ use magnetar_proto::ids::{LedgerId, Position};
 use super::error::{AppendRefused, MlError};
 use super::shell::ManagedLedger;
 
-/// The messages of one ledger. In the record: `first end time_max_ms stamped|counted`.
+/// The range of message indexes in one ledger. Stored in the record as
+/// `first end time_max_ms stamped|counted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Indexes {
-    /// Of its first message.
+    /// Index of the ledger's first message.
     pub first: u64,
-    /// Of the first message behind it.
+    /// Index that follows the ledger's last message (the exclusive end of the range).
     pub end: u64,
-    /// The latest time of any of them, in ms since 1970.
+    /// Latest timestamp of any message in the ledger, in ms since the Unix epoch.
     pub time_max_ms: u64,
-    /// Each entry carries its index. Otherwise the ledger was written without, and counted later.
+    /// Whether each entry stores its own index. If false, the ledger was written without indexes and its
+    /// messages were counted later.
     pub is_stamped: bool,
 }
 
@@ -39,8 +41,9 @@ impl fmt::Display for Indexes {
 }
 
 impl ManagedLedger {
-    /// [`Self::append`] for an indexed log. `prefix` is given the indexes of the ledger as they are with this entry, and makes what
-    /// is stored in front of it. Gives the index of the entry's first message, too.
+    /// Appends like [`Self::append`], to an indexed log. `prefix` receives the ledger's index range including
+    /// this entry, and returns the bytes to store in front of the entry. Returns the entry's position and the
+    /// index of its first message.
     pub fn append_indexed(
         &mut self,
         entry: Bytes,
@@ -48,7 +51,7 @@ impl ManagedLedger {
         time_ms: u64,
         prefix: impl FnOnce(Indexes) -> Bytes,
     ) -> Result<(Position, u64), AppendRefused> {
-        let first = self.ledgers().next_index().expect("the log is indexed");
+        let first = self.ledgers().next_index().expect("append_indexed is called only on an indexed log");
         let before = self.tail.appending().and_then(|id| self.ledgers().get(id)?.indexes);
         let indexes = Indexes {
             first: before.map_or(first, |before| before.first),
@@ -57,12 +60,17 @@ impl ManagedLedger {
             is_stamped: true,
         };
         let position = self.append_parts(Some(prefix(indexes)), entry)?;
-        assert_eq!(before.is_none(), position.entry_id.0 == 0, "a ledger is stamped from its first entry on");
+        assert_eq!(
+            before.is_none(),
+            position.entry_id.0 == 0,
+            "a ledger must have indexes from its first entry on"
+        );
         self.info.record_mut().list.set_indexes(position.ledger_id, indexes);
         Ok((position, first))
     }
 
-    /// Closes the ledger in use once all that was appended is confirmed. The next one is opened on demand.
+    /// Closes the current ledger once all appended entries are confirmed. The next ledger is opened on
+    /// demand.
     pub async fn close_ledger(&mut self) -> Result<(), MlError> {
         let was_stopping = self.stopping;
         let stopped = self.stop().await;
@@ -70,18 +78,18 @@ impl ManagedLedger {
         stopped
     }
 
-    /// Notes the indexes of closed ledgers, which must be all that have entries and lack them. The log is indexed from then on;
-    /// durable when this returns.
+    /// Records the index ranges of closed ledgers and makes the log indexed. `counted` must cover all of
+    /// [`Self::uncounted`]. The change is durable when this returns.
     pub async fn index(&mut self, counted: Vec<(LedgerId, Indexes)>) -> Result<(), MlError> {
         let generation = self.info.change(|record| {
             record.list.index_from(0);
             counted.into_iter().for_each(|(id, indexes)| record.list.set_indexes(id, indexes));
         });
-        assert!(self.uncounted().is_empty(), "an indexed log has no message without an index");
+        assert!(self.uncounted().is_empty(), "every message of an indexed log must have an index");
         self.wait_durable(generation).await
     }
 
-    /// The ledgers that have entries and no indexes.
+    /// Returns the ledgers that have entries but no index range.
     pub fn uncounted(&self) -> Vec<LedgerId> {
         let list = self.ledgers();
         let uncounted = list.iter().filter(|(_, info)| info.indexes.is_none());

@@ -1,4 +1,4 @@
-//! The record of a managed ledger in the metadata store: Pulsar's `ManagedLedgerInfo`.
+//! Encodes the record of a managed ledger in the metadata store (Pulsar's `ManagedLedgerInfo`).
 
 use std::collections::BTreeMap;
 
@@ -12,48 +12,50 @@ use super::indexing::Indexes;
 use super::ledger_list::{LedgerInfo, LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 
-/// The position of the last entry (`ledger:entry`), kept when all ledgers with entries are gone. Pulsar
-/// preserves the property; if it has stored entries since, a listed ledger has a later position, which
-/// counts.
-const LET_GO_PROPERTY: &str = "magnetar.let-go";
+/// The property that keeps the position of the last entry (`ledger:entry`) after all non-empty ledgers were
+/// deleted. Pulsar preserves the property. If Pulsar has appended entries since, the later position in a
+/// listed ledger takes precedence.
+const LAST_DELETED_PROPERTY: &str = "magnetar.let-go";
 
-/// The time before which no entry of the listed ledgers was stored, in ms since 1970. Pulsar does not update
-/// it: then it is too early, never too late.
+/// The property that stores a lower bound for the write time of all entries in the listed ledgers, in ms
+/// since the Unix epoch. Pulsar does not update it, which can make it too early but never too late.
 const BEGAN_PROPERTY: &str = "magnetar.began";
 
-/// The index of the first message behind the ledgers that have [`INDEXES_PROPERTY`]. There only if the log is indexed.
+/// The property that stores the first message index after the ledgers that have [`INDEXES_PROPERTY`]. Present
+/// only if the log is indexed.
 const NEXT_INDEX_PROPERTY: &str = "magnetar.next-index";
 
-/// The position of the last entry that has expired, while its ledger is listed.
+/// The property that stores the position of the last expired entry, while that entry's ledger is listed.
 const EXPIRED_PROPERTY: &str = "magnetar.expired";
 
-/// `since closed owner`: see [`Unused`]. It counts only if that owner wrote the record, because brokers that do not know the
-/// property carry it along.
+/// The property that stores an [`Unused`] as `since closed owner`. It is valid only if that owner wrote the
+/// record, because brokers that do not know the property copy it unchanged.
 const UNUSED_PROPERTY: &str = "magnetar.unused";
 
-/// Of a closed ledger: see [`Indexes`].
+/// The property of a closed ledger that stores its [`Indexes`].
 const INDEXES_PROPERTY: &str = "magnetar.indexes";
 
-/// Holds [`Record::incarnation`].
+/// The property that stores [`Record::incarnation`].
 const INCARNATION_PROPERTY: &str = "magnetar.incarnation";
 
-/// A topic had no client when its owner closed it. Both times are in ms since 1970.
+/// The period during which a topic had no client before its owner closed it. Both times are in ms since the
+/// Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unused {
     pub since_ms: u64,
     pub closed_ms: u64,
 }
 
-/// What the record says.
+/// The decoded record of a managed ledger.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Record {
-    /// The ledgers in order.
+    /// The topic's ledgers, in order.
     pub(super) list: LedgerList,
-    /// Where the topic ends, once it is terminated.
+    /// The end of the topic, once it is terminated.
     pub(super) terminated: Option<MarkDelete>,
     /// Properties of the topic, such as its epoch.
     pub properties: BTreeMap<String, String>,
-    /// The owner that wrote it, a random number. 0 in what Pulsar wrote.
+    /// The random id of the owner that wrote the record, or 0 if Pulsar wrote it.
     pub(super) owner: u64,
     /// A random number that distinguishes this topic from earlier ones of the same name. It is `None` in records that
     /// Apache Pulsar or release 0b170d4 and older created.
@@ -62,13 +64,15 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// A sealed ledger is written as an open one: its end is a plan until all of it is confirmed, and recovery must
-    /// look for itself.
+    /// Encodes the record. A sealed ledger is written as open, because its end is not final until all its
+    /// entries are confirmed. After a crash, recovery must find the real end.
     pub(super) fn encode(&self) -> Bytes {
-        let let_go = self.list.let_go().map(|last| key_value(LET_GO_PROPERTY, &last.to_string()));
+        let last_deleted =
+            self.list.last_deleted().map(|last| key_value(LAST_DELETED_PROPERTY, &last.to_string()));
         let began = Some(self.list.began_ms()).filter(|began| *began > 0);
         let began = began.map(|began| key_value(BEGAN_PROPERTY, &began.to_string()));
-        // What was appended to an open ledger may not survive: the next owner counts from where that ledger begins.
+        // Entries of an open ledger may not survive a crash, so the next owner counts from that ledger's
+        // first index.
         let open = self.list.iter().filter(|(_, info)| !matches!(info.state, LedgerState::Closed { .. }));
         let next_index =
             open.filter_map(|(_, info)| Some(info.indexes?.first)).chain(self.list.next_index()).next();
@@ -78,7 +82,7 @@ impl Record {
         let unused = self.unused.map(|Unused { since_ms, closed_ms }| {
             key_value(UNUSED_PROPERTY, &format!("{since_ms} {closed_ms} {}", self.owner))
         });
-        let own = [let_go, began, next_index, expired, unused, incarnation];
+        let own = [last_deleted, began, next_index, expired, unused, incarnation];
         let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
         let info = wire::ManagedLedgerInfo {
             ledger_info: self.list.iter().map(|(id, info)| encode_ledger(id, info)).collect(),
@@ -92,7 +96,8 @@ impl Record {
         info.encode_to_vec().into()
     }
 
-    /// Nothing but closed ledgers counts as confirmed.
+    /// Decodes the record of the managed ledger `name`. Only the entries of closed ledgers count as
+    /// confirmed.
     pub(super) fn decode(name: &str, bytes: &[u8]) -> Result<Self, MlError> {
         let corrupt = |reason: String| MlError::Corrupt { name: name.to_owned(), reason };
         let info = wire::ManagedLedgerInfo::decode(bytes).map_err(|error| corrupt(error.to_string()))?;
@@ -107,32 +112,45 @@ impl Record {
             None => None,
             Some(at) => Some(
                 MarkDelete::from_wire(at.ledger_id, at.entry_id)
-                    .ok_or_else(|| corrupt("the terminated position has no ledger".into()))?,
+                    .ok_or_else(|| corrupt("the terminated position has a negative ledger id".into()))?,
             ),
         };
         let pairs = info.properties.into_iter().map(|pair| (pair.key, pair.value));
         let mut properties: BTreeMap<String, String> = pairs.collect();
         let mut list = LedgerList::new(ledgers);
-        if let Some(let_go) = properties.remove(LET_GO_PROPERTY) {
-            let last = parse_position(&let_go).ok_or_else(|| corrupt(format!("{let_go} is no position")))?;
+        if let Some(last_deleted) = properties.remove(LAST_DELETED_PROPERTY) {
+            let last = parse_position(&last_deleted).ok_or_else(|| {
+                corrupt(format!("property {LAST_DELETED_PROPERTY} is not a position: {last_deleted}"))
+            })?;
             list = list.after(last);
         }
         if let Some(began) = properties.remove(BEGAN_PROPERTY) {
-            list.begin(began.parse().map_err(|_| corrupt(format!("{began} is no time")))?);
+            list.begin(
+                began
+                    .parse()
+                    .map_err(|_| corrupt(format!("property {BEGAN_PROPERTY} is not a timestamp: {began}")))?,
+            );
         }
         if let Some(index) = properties.remove(NEXT_INDEX_PROPERTY) {
-            list.index_from(index.parse().map_err(|_| corrupt(format!("{index} is no index")))?);
+            list.index_from(
+                index.parse().map_err(|_| {
+                    corrupt(format!("property {NEXT_INDEX_PROPERTY} is not a number: {index}"))
+                })?,
+            );
         }
         if let Some(expired) = properties.remove(EXPIRED_PROPERTY) {
-            list.expire(
-                parse_position(&expired).ok_or_else(|| corrupt(format!("{expired} is no position")))?,
-            );
+            list.expire(parse_position(&expired).ok_or_else(|| {
+                corrupt(format!("property {EXPIRED_PROPERTY} is not a position: {expired}"))
+            })?);
         }
         let owner = info.magnetar_owner.unwrap_or(0);
         let unused = properties.remove(UNUSED_PROPERTY).and_then(|text| parse_unused(&text, owner));
         let incarnation = properties
             .remove(INCARNATION_PROPERTY)
-            .map(|text| text.parse().map_err(|_| corrupt(format!("the incarnation {text} is not a number"))))
+            .map(|text| {
+                text.parse()
+                    .map_err(|_| corrupt(format!("property {INCARNATION_PROPERTY} is not a number: {text}")))
+            })
             .transpose()?;
         Ok(Self { list, terminated, properties, owner, incarnation, unused })
     }
@@ -156,11 +174,14 @@ fn encode_ledger(id: LedgerId, info: &LedgerInfo) -> managed_ledger_info::Ledger
     }
 }
 
-/// A ledger without a time of closing and without entries is open: Pulsar writes zeros for it.
+/// Decodes one ledger of the list. A ledger with no close time and no entries is open, because Pulsar writes
+/// zeros for an open ledger.
 fn decode_ledger(wire: managed_ledger_info::LedgerInfo) -> Result<(LedgerId, LedgerInfo), &'static str> {
     let id = LedgerId::from_wire(wire.ledger_id).ok_or("a ledger id is negative")?;
-    let number =
-        |value: Option<i64>| u64::try_from(value.unwrap_or(0)).map_err(|_| "a ledger's size is negative");
+    let number = |value: Option<i64>| {
+        u64::try_from(value.unwrap_or(0))
+            .map_err(|_| "a ledger's entry count, size or close time is negative")
+    };
     let (entries, size, closed_at_ms) = (number(wire.entries)?, number(wire.size)?, number(wire.timestamp)?);
     let state = if entries == 0 && closed_at_ms == 0 {
         LedgerState::Open

@@ -1,5 +1,5 @@
-//! Writes the record of a managed ledger to the metadata store: one conditional write at a time, always the
-//! newest state.
+//! Writes the record of a managed ledger to the metadata store. Only one conditional write is in flight at a
+//! time, and each write carries the newest state.
 
 use std::time::Duration;
 
@@ -12,35 +12,40 @@ use magnetar_proto::ids::LedgerId;
 use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::{Record, Unused};
-use crate::trouble::Trouble;
+use crate::failure_log::Trouble;
 
-/// Tries of a write while the metadata store is unavailable, before the topic is closed. Appends go on
-/// meanwhile. Each try takes seconds, so this outlasts an outage of minutes.
-const ATTEMPTS: u32 = 120;
-/// Time limit for a deletion: a client waits for it.
-const DELETE_MAX: Duration = Duration::from_secs(15);
-/// Between two attempts.
+/// Maximum number of attempts to write a record while the metadata store is unavailable, after which the
+/// topic is closed. Appends continue meanwhile. Each attempt takes seconds, so the retries outlast an outage
+/// of several minutes.
+const WRITE_ATTEMPTS_MAX: u32 = 120;
+/// Timeout for deleting a managed ledger. It is short because a client waits for the result.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay between two attempts of a metadata write.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-static UNWRITTEN: Trouble = Trouble::new("write down which ledgers a topic or a cursor has");
+static WRITE_FAILURES: Trouble =
+    Trouble::new("write the ledger list of a topic or cursor to the metadata store");
 
-/// The record and its write-behind. `durable <= generation`; both only grow.
+/// A managed ledger's record in memory, with write-behind to the metadata store. `durable <= generation`
+/// always holds, and both only increase.
 pub(super) struct InfoStore {
     metadata: SharedMetadata,
     clock: SharedClock,
     name: String,
     key: String,
     record: Record,
-    /// Of the value in the store: what the next write is conditional on. Another owner changes it.
+    /// Version of the stored record. The next write is conditional on it, and so fails if another owner has
+    /// written the record.
     version: Version,
-    /// Changes made.
+    /// Number of changes made to the record in memory.
     generation: u64,
-    /// Changes that are in the store.
+    /// The newest generation that has been written to the metadata store.
     durable: u64,
-    /// Ledgers that have left the list. The next write deletes them in its transaction.
+    /// Ledgers that were removed from the list. The next write deletes them in the same transaction.
     dropped: Vec<LedgerId>,
     write: Option<Write>,
-    /// The previous owner's note, which this owner has removed from the record.
+    /// The period without clients that the previous owner recorded. This owner has removed it from the
+    /// record.
     pub(super) found_unused: Option<Unused>,
 }
 
@@ -77,26 +82,29 @@ impl InfoStore {
         &self.record
     }
 
-    /// For what is kept in memory only: the confirmed position and sealed ends.
+    /// Returns the record for a change that needs no write of its own, such as the confirmed position or the
+    /// end of a sealed ledger.
     pub(super) fn record_mut(&mut self) -> &mut Record {
         &mut self.record
     }
 
-    /// Changes the record and has it written; gives the number that [`Self::next`] reports once it is durable.
+    /// Changes the record and schedules a write. Returns the generation that [`Self::next`] reports once the
+    /// change is durable.
     pub(super) fn change(&mut self, change: impl FnOnce(&mut Record)) -> u64 {
         change(&mut self.record);
         self.generation += 1;
         self.generation
     }
 
-    /// Removes ledgers from the list and deletes them when that is written. Returns the same number as [`Self::change`].
+    /// Removes ledgers from the list and schedules a write that also deletes them. Returns the generation,
+    /// like [`Self::change`].
     pub(super) fn drop_ledgers(&mut self, ledgers: &[LedgerId]) -> u64 {
         self.dropped.extend_from_slice(ledgers);
         self.change(|record| ledgers.iter().for_each(|id| record.list.remove(*id)))
     }
 
-    /// Waits until more changes are durable and returns the newest that is. Pending while there is nothing to
-    /// write. Cancel-safe. An error is final: another owner may have the record.
+    /// Writes pending changes and returns the newest durable generation. Stays pending while there is nothing
+    /// to write. Cancel-safe. An error is final, because another broker may own the record.
     pub(super) async fn next(&mut self) -> Result<u64, MlError> {
         if self.write.is_none() && self.durable < self.generation {
             let future = put_checked(
@@ -119,18 +127,18 @@ impl InfoStore {
         Ok(generation)
     }
 
-    /// Whether all changes are durable.
+    /// Returns whether all changes are durable.
     pub(super) fn is_settled(&self) -> bool {
         self.durable == self.generation
     }
 
-    /// Whether this change is durable.
+    /// Returns whether the change with this generation is durable.
     pub(super) fn is_durable(&self, generation: u64) -> bool {
         generation <= self.durable
     }
 
-    /// The write of the record as `change` leaves it, for a transaction that is the last thing done to it. All changes must be
-    /// settled.
+    /// Returns a conditional put of the record with `change` applied, for a transaction that closes or
+    /// deletes the managed ledger. The record in memory is not changed. All earlier changes must be durable.
     pub(super) fn last_put(&self, change: impl FnOnce(&mut Record)) -> Op {
         let mut record = self.record.clone();
         change(&mut record);
@@ -138,7 +146,7 @@ impl InfoStore {
         Op::Put { key, value: record.encode(), expect, lease: None }
     }
 
-    /// Checks that no other owner has changed the record. All changes must be settled.
+    /// Checks that no other owner has changed the record. All changes must be durable.
     pub(super) async fn check_owner(&mut self) -> Result<(), MlError> {
         match self.metadata.get(&self.key).await? {
             Some(found) if found.version == self.version => Ok(()),
@@ -146,12 +154,12 @@ impl InfoStore {
         }
     }
 
-    /// Returns the check that no other owner has changed the record. All changes must be settled.
+    /// Returns a transaction check that no other owner has changed the record. All changes must be durable.
     pub(super) fn unchanged(&self) -> Op {
         Op::Check { key: self.key.clone(), expect: Expect::Version(self.version) }
     }
 
-    /// Deletes ledgers together with their places in the list. All changes must be settled.
+    /// Deletes ledgers and removes them from the list in one transaction. All changes must be durable.
     pub(super) async fn delete_ledgers(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
         let remove = |record: &mut Record| ledgers.iter().for_each(|id| record.list.remove(*id));
         match transact_deleting(&self.metadata, self.last_put(remove), ledgers).await {
@@ -163,10 +171,10 @@ impl InfoStore {
         Ok(())
     }
 
-    /// Deletes the record and its remaining `ledgers` if no other owner has changed it. All changes must be settled. If the
-    /// outcome is unknown, the record is read to find out.
+    /// Deletes the record and its remaining `ledgers` if no other owner has changed it. All changes must be
+    /// durable. If the outcome of an attempt is unknown, the record is read to find out.
     pub(super) async fn delete(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
-        let give_up = self.clock.now() + DELETE_MAX;
+        let give_up = self.clock.now() + DELETE_TIMEOUT;
         loop {
             let record = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
             let error = match transact_deleting(&self.metadata, record, ledgers).await.map(drop) {
@@ -182,7 +190,7 @@ impl InfoStore {
                 }
                 (_, error) if self.clock.now() >= give_up => return Err(error.into()),
                 (_, error) => {
-                    tracing::warn!(managed_ledger = self.name, %error, "delete the list of ledgers: trying again");
+                    tracing::warn!(managed_ledger = self.name, %error, "could not delete the managed ledger's metadata; retrying");
                     self.clock.sleep(RETRY_DELAY).await;
                 }
             }
@@ -190,12 +198,12 @@ impl InfoStore {
     }
 }
 
-/// Puts the value if the key still has `version`, and in the same transaction deletes the ledgers `dropped`,
-/// which the value no longer names. So a crash leaves no ledger that no record names.
+/// Writes `value` if the key still has `version`, and deletes the `dropped` ledgers in the same transaction,
+/// so that a crash leaves no orphaned ledger.
 ///
-/// If the outcome of a try is unknown, the store is asked whether the put has happened. So the value must be
-/// one that no other owner writes: a managed ledger's record has the number of its owner, a cursor's head its
-/// time of writing.
+/// If the outcome of an attempt is unknown, the stored value is compared with `value`. No other owner may
+/// therefore write the same bytes. A managed ledger's record contains its owner's random id, and a cursor's
+/// head contains its write time.
 pub(crate) async fn put_checked(
     metadata: SharedMetadata,
     clock: SharedClock,
@@ -212,7 +220,7 @@ pub(crate) async fn put_checked(
         let put = Op::Put { key: key.clone(), value: value.clone(), expect, lease: None };
         match transact_deleting(&metadata, put, &dropped).await {
             Ok(versions) => {
-                UNWRITTEN.worked();
+                WRITE_FAILURES.worked();
                 return Ok(version_of_put(versions.first())?);
             }
             Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) if !may_have_happened => {
@@ -224,8 +232,8 @@ pub(crate) async fn put_checked(
                     _ => Err(MlError::Fenced(name)),
                 };
             }
-            Err(MetadataError::Unavailable(reason)) if attempt < ATTEMPTS => {
-                UNWRITTEN.failed(clock.now(), &name, &reason);
+            Err(MetadataError::Unavailable(reason)) if attempt < WRITE_ATTEMPTS_MAX => {
+                WRITE_FAILURES.failed(clock.now(), &name, &reason);
                 may_have_happened = true;
                 clock.sleep(RETRY_DELAY).await;
             }

@@ -1,4 +1,4 @@
-//! The ledgers of a topic in order, and navigation between their positions.
+//! Keeps the ordered list of a topic's ledgers, and navigates between positions in them.
 
 use std::collections::BTreeMap;
 
@@ -8,52 +8,55 @@ use magnetar_proto::pulsar::managed_ledger::OffloadContext;
 use super::indexing::Indexes;
 use super::mark_delete::MarkDelete;
 
-/// What is known of one ledger's end. It only moves forwards.
+/// The state of one ledger of a topic. It only moves forwards, from open through sealed to closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerState {
-    /// It takes appends (or did, until its owner stopped): the end is unknown, recovery finds it.
+    /// The ledger accepts appends, or did until its owner stopped. Its end is unknown until it is closed or
+    /// recovered.
     Open,
-    /// No further append will be made by this owner, but not all are confirmed. Never written to metadata.
+    /// This owner appends nothing more to the ledger, but not all entries are confirmed yet. This state is
+    /// never persisted.
     Sealed {
-        /// Entries appended.
+        /// Number of entries appended.
         entries: u64,
     },
-    /// Closed for good.
+    /// The ledger is closed and immutable.
     Closed {
-        /// Entries in it.
+        /// Number of entries in the ledger.
         entries: u64,
-        /// Bytes in it.
+        /// Size of the ledger in bytes.
         size: u64,
-        /// When it was closed, ms since 1970.
+        /// Time at which the ledger was closed, in ms since the Unix epoch.
         closed_at_ms: u64,
     },
 }
 
-/// One ledger of the list.
+/// The metadata of one ledger in a topic's ledger list.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LedgerInfo {
-    /// What is known of its end.
+    /// Whether the ledger is open, sealed or closed, and where it ends.
     pub state: LedgerState,
-    /// Properties of the ledger, carried along uninterpreted.
+    /// The ledger's properties, which are preserved but not interpreted.
     pub properties: Vec<(String, String)>,
-    /// Tiered storage's record, carried along uninterpreted.
+    /// Pulsar's tiered storage metadata, which is preserved but not interpreted.
     pub offload: Option<OffloadContext>,
-    /// Of its messages, those not yet confirmed included. `None`: it is empty, or not counted.
+    /// The index range of the ledger's messages, including unconfirmed ones. `None` if the ledger is empty or
+    /// its messages have not been counted.
     pub indexes: Option<Indexes>,
 }
 
 impl LedgerInfo {
-    /// A ledger without properties.
+    /// Creates the metadata of a ledger in the given state, without properties.
     pub fn new(state: LedgerState) -> Self {
         Self { state, properties: Vec::new(), offload: None, indexes: None }
     }
 
-    /// A ledger just made.
+    /// Creates the metadata of a new, open ledger.
     pub fn open() -> Self {
         Self::new(LedgerState::Open)
     }
 
-    /// The number of entries, once no more are appended.
+    /// Returns the number of entries, or `None` while the ledger is open.
     pub fn entries(&self) -> Option<u64> {
         match self.state {
             LedgerState::Open => None,
@@ -61,7 +64,7 @@ impl LedgerInfo {
         }
     }
 
-    /// Bytes, 0 while it is not closed.
+    /// Returns the size of a closed ledger in bytes, or 0 if the ledger is not closed.
     pub fn closed_size(&self) -> u64 {
         match self.state {
             LedgerState::Closed { size, .. } => size,
@@ -74,26 +77,28 @@ impl LedgerInfo {
     }
 }
 
-/// The ledgers of a topic, by id, and how far their entries are confirmed.
+/// The ledgers of a topic, ordered by id, and the last confirmed position.
 ///
-/// Positions run on from one ledger to the next and skip ledgers that are empty or deleted. If all ledgers
-/// are deleted, the next position follows the last entry that there was.
+/// Positions continue from one ledger to the next and skip ledgers that are empty or deleted. If all ledgers
+/// are deleted, the next position follows the last deleted entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LedgerList {
     ledgers: BTreeMap<LedgerId, LedgerInfo>,
-    /// The newest entry that may be read. Monotonic.
+    /// The newest entry that may be read. It never moves back.
     last_confirmed: Option<Position>,
-    /// No entry of these ledgers was stored before this time, in ms since 1970; 0: unknown.
+    /// Lower bound for the write time of all entries in these ledgers, in ms since the Unix epoch, or 0 if
+    /// unknown.
     began_ms: u64,
-    /// Of the next message to be appended. `None`: the log is not indexed.
+    /// Index of the next message to be appended, or `None` if the log is not indexed.
     next_index: Option<u64>,
-    /// The entries up to here are not read any more, and wait for their ledger to be deleted. It only moves forwards, and is
-    /// `None` again once that ledger is gone. Positions run through these entries as before.
+    /// The last expired entry. Entries up to it are hidden from readers until their ledger is deleted, but
+    /// still count when navigating between positions. The position only moves forwards, and becomes `None`
+    /// once its ledger is deleted.
     expired: Option<Position>,
 }
 
 impl LedgerList {
-    /// A list of the given ledgers with nothing confirmed but what is closed.
+    /// Creates a list in which only the entries of closed ledgers are confirmed.
     pub fn new(ledgers: BTreeMap<LedgerId, LedgerInfo>) -> Self {
         let mut list = Self { ledgers, last_confirmed: None, began_ms: 0, next_index: None, expired: None };
         list.last_confirmed = list.ledgers.iter().rev().find_map(|(id, info)| match info.state {
@@ -105,48 +110,52 @@ impl LedgerList {
         list
     }
 
-    /// Adds the last entry of deleted ledgers. It counts unless a closed ledger has a later one.
-    pub(super) fn after(mut self, let_go: Position) -> Self {
-        let is_gone = self.ledgers.keys().next().is_none_or(|first| let_go.ledger_id < *first);
+    /// Sets the last confirmed position to the last entry of the deleted ledgers, unless a listed ledger has
+    /// a confirmed entry.
+    pub(super) fn after(mut self, last_deleted: Position) -> Self {
+        let is_gone = self.ledgers.keys().next().is_none_or(|first| last_deleted.ledger_id < *first);
         if is_gone && self.last_confirmed.is_none() {
-            self.last_confirmed = Some(let_go);
+            self.last_confirmed = Some(last_deleted);
         }
         self
     }
 
-    /// The last entry, if its ledger is deleted and no entry came since.
-    pub(super) fn let_go(&self) -> Option<Position> {
+    /// Returns the last confirmed position if its ledger has been deleted.
+    pub(super) fn last_deleted(&self) -> Option<Position> {
         self.last_confirmed.filter(|last| self.get(last.ledger_id).is_none())
     }
 
-    /// The last entry that has expired and is still stored.
+    /// Returns the last expired entry, if its ledger is still stored.
     pub fn expired(&self) -> Option<Position> {
         self.expired
     }
 
-    /// Lets the entries up to this one expire. It does nothing if their ledger is gone.
+    /// Marks the entries up to and including `last` as expired. Does nothing if the ledger of `last` is not
+    /// in the list.
     pub(super) fn expire(&mut self, last: Position) {
         if self.ledgers.contains_key(&last.ledger_id) {
             self.expired = self.expired.max(Some(last));
         }
     }
 
-    /// Moves a mark behind the expired entries.
+    /// Returns `mark`, moved forward past the expired entries if it is before them.
     pub fn skip_expired(&self, mark: MarkDelete) -> MarkDelete {
         self.expired.map_or(mark, |last| mark.max(last.into()))
     }
 
-    /// No entry was stored before this time, in ms since 1970; 0: unknown.
+    /// Returns a lower bound for the write time of all stored entries, in ms since the Unix epoch, or 0 if
+    /// unknown.
     pub(super) fn began_ms(&self) -> u64 {
         self.began_ms
     }
 
-    /// Notes that nothing was stored before that.
+    /// Records that no stored entry was written before `unix_ms`.
     pub(super) fn begin(&mut self, unix_ms: u64) {
         self.began_ms = self.began_ms.max(unix_ms);
     }
 
-    /// When a ledger's entries were stored: not before the first time, nor after the second one, in ms since 1970.
+    /// Returns the lower and upper bound for the write times of a ledger's entries, in ms since the Unix
+    /// epoch. The upper bound is `None` until the ledger is closed.
     pub fn span(&self, id: LedgerId) -> (u64, Option<u64>) {
         let closed = |info: &LedgerInfo| match info.state {
             LedgerState::Closed { closed_at_ms, .. } => Some(closed_at_ms),
@@ -156,7 +165,8 @@ impl LedgerList {
         (before.unwrap_or(self.began_ms), self.get(id).and_then(closed))
     }
 
-    /// About when an entry was stored, as if those of its ledger had come at an even pace. `None`: the ledger's times are unknown.
+    /// Estimates when an entry was written, assuming that the entries of its ledger arrived at a constant
+    /// rate. Returns `None` if the ledger's times are unknown.
     pub fn estimated_time_ms(&self, position: Position, now_ms: u64) -> Option<u64> {
         let (began, closed) = self.span(position.ledger_id);
         if began == 0 {
@@ -166,7 +176,8 @@ impl LedgerList {
         Some(began + (closed.unwrap_or(now_ms).saturating_sub(began) as f64 * part) as u64)
     }
 
-    /// The confirmed entry that has so many before it.
+    /// Returns the position of the confirmed entry with the zero-based number `before`, not counting expired
+    /// entries.
     pub fn nth(&self, mut before: u64) -> Option<Position> {
         before += self.expired.map_or(0, |last| self.count_between(MarkDelete::before(LedgerId(0)), last));
         for (id, _) in self.iter() {
@@ -178,17 +189,17 @@ impl LedgerList {
         None
     }
 
-    /// The index of the next message to be appended. `None`: the log is not indexed.
+    /// Returns the index of the next message to be appended, or `None` if the log is not indexed.
     pub fn next_index(&self) -> Option<u64> {
         self.next_index
     }
 
-    /// The log is indexed from now on, and goes on at this index or later.
+    /// Marks the log as indexed, and raises the next index to at least `index`.
     pub(super) fn index_from(&mut self, index: u64) {
         self.next_index = self.next_index.max(Some(index));
     }
 
-    /// Notes the indexes of a ledger's messages.
+    /// Records the index range of a ledger's messages.
     pub(super) fn set_indexes(&mut self, id: LedgerId, indexes: Indexes) {
         if let Some(info) = self.ledgers.get_mut(&id) {
             info.indexes = Some(indexes);
@@ -196,7 +207,7 @@ impl LedgerList {
         self.index_from(indexes.end);
     }
 
-    /// The entries of a ledger that may be read.
+    /// Returns the number of confirmed entries in a ledger.
     pub fn confirmed_count(&self, id: LedgerId) -> u64 {
         match self.last_confirmed() {
             Some(last) if last.ledger_id == id => last.entry_id.0 + 1,
@@ -205,61 +216,64 @@ impl LedgerList {
         }
     }
 
-    /// Whether a ledger of this id can follow: ids, and with them positions, only ever grow.
+    /// Returns whether a ledger with this id may be added to the end of the list. Ledger ids must increase so
+    /// that positions do.
     pub fn may_follow(&self, id: LedgerId) -> bool {
         let last = self.ledgers.keys().next_back().copied();
         let confirmed = self.last_confirmed.map(|last| last.ledger_id);
         last.max(confirmed).is_none_or(|last| last < id)
     }
 
-    /// All ledgers in order.
+    /// Iterates over all ledgers in order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (LedgerId, &LedgerInfo)> {
         self.ledgers.iter().map(|(id, info)| (*id, info))
     }
 
-    /// One ledger.
+    /// Returns the metadata of the ledger with this id, if it is in the list.
     pub fn get(&self, id: LedgerId) -> Option<&LedgerInfo> {
         self.ledgers.get(&id)
     }
 
-    /// How many ledgers there are.
+    /// Returns the number of ledgers.
     pub fn len(&self) -> usize {
         self.ledgers.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the list has no ledgers.
     pub fn is_empty(&self) -> bool {
         self.ledgers.is_empty()
     }
 
-    /// The newest entry that may be read.
+    /// Returns the position of the newest confirmed entry, which is the newest one that may be read.
     pub fn last_confirmed(&self) -> Option<Position> {
         self.last_confirmed
     }
 
-    /// Adds a ledger at the end.
+    /// Adds an open ledger to the end of the list.
     ///
     /// # Panics
-    /// If its id is not above all others: positions would not be ordered.
+    ///
+    /// Panics if `id` is not higher than all other ledger ids, because positions would not be ordered.
     pub fn push_open(&mut self, id: LedgerId) {
-        assert!(self.may_follow(id), "ledger ids must ascend");
+        assert!(self.may_follow(id), "a new ledger must have a higher id than all earlier ledgers");
         self.ledgers.insert(id, LedgerInfo::open());
     }
 
-    /// Replaces what is known of a ledger's end.
+    /// Sets the state of a ledger.
     ///
     /// # Panics
-    /// If it would end before a confirmed entry.
+    ///
+    /// Panics if the ledger would end before a confirmed entry.
     pub fn set_state(&mut self, id: LedgerId, state: LedgerState) {
         let confirmed = self.confirmed_in(id);
         if let Some(info) = self.ledgers.get_mut(&id) {
             info.state = state;
             let holds = |last: EntryId| info.entries().is_none_or(|entries| last.0 < entries);
-            assert!(confirmed.is_none_or(holds), "ledger {id} ends before its last confirmed entry");
+            assert!(confirmed.is_none_or(holds), "ledger {id} must not end before its last confirmed entry");
         }
     }
 
-    /// Takes a ledger out.
+    /// Removes a ledger from the list.
     pub fn remove(&mut self, id: LedgerId) {
         if let Some(LedgerInfo { state: LedgerState::Closed { closed_at_ms, .. }, .. }) =
             self.ledgers.remove(&id)
@@ -271,21 +285,23 @@ impl LedgerList {
         }
     }
 
-    /// Moves the confirmed position on.
+    /// Advances the last confirmed position.
     ///
     /// # Panics
-    /// If it would move back: a reader may have seen what lies between.
+    ///
+    /// Panics if the position would move back, because a reader may already have seen the entries in between.
     pub fn confirm(&mut self, up_to: Position) {
         assert!(
             self.last_confirmed.is_none_or(|last| last <= up_to),
-            "the last confirmed position is monotonic"
+            "the last confirmed position is monotonic and must not move back"
         );
         self.last_confirmed = Some(up_to);
     }
 
-    /// The smallest position at or after `from` that holds an entry or is where the next one may come to stand.
+    /// Returns the smallest position at or after `from` that holds an entry or may receive one.
     ///
-    /// Past the last ledger's end it gives `from` itself, or what follows the last entry that there was.
+    /// If `from` is past the end of the last ledger, returns the later of `from` and the position after the
+    /// last confirmed entry.
     pub fn valid_from(&self, from: Position) -> Position {
         for (id, info) in self.ledgers.range(from.ledger_id..) {
             let first = if *id == from.ledger_id { from.entry_id } else { EntryId::ZERO };
@@ -297,17 +313,18 @@ impl LedgerList {
         past.map_or(from, |past| past.max(from))
     }
 
-    /// The position after the mark; see [`Self::valid_from`].
+    /// Returns the first valid position after `mark`. See [`Self::valid_from`].
     pub fn next_after(&self, mark: MarkDelete) -> Position {
         self.valid_from(mark.next_position())
     }
 
-    /// The position after `position`; see [`Self::valid_from`].
+    /// Returns the first valid position after `position`. See [`Self::valid_from`].
     pub fn next_valid(&self, position: Position) -> Position {
         self.next_after(MarkDelete::after(position))
     }
 
-    /// The greatest position before `position` that holds an entry. An open ledger counts as holding all before it.
+    /// Returns the greatest position before `position` that holds an entry. If `position` is in an open
+    /// ledger, all earlier positions of that ledger count as entries.
     pub fn previous(&self, position: Position) -> Option<Position> {
         if let (Some(info), Some(before)) = (self.get(position.ledger_id), position.entry_id.prev()) {
             let last = info.last_entry().unwrap_or(Some(before));
@@ -321,7 +338,7 @@ impl LedgerList {
         })
     }
 
-    /// The mark after which `position` is the next to be read.
+    /// Returns the mark-delete position of a cursor that reads `position` next.
     pub fn mark_before(&self, position: Position) -> MarkDelete {
         match self.previous(position) {
             Some(previous) => MarkDelete::after(previous),
@@ -329,13 +346,13 @@ impl LedgerList {
         }
     }
 
-    /// The first position that holds a confirmed entry.
+    /// Returns the position of the oldest confirmed entry that has not expired.
     pub fn first_position(&self) -> Option<Position> {
         let first = self.next_after(self.skip_expired(MarkDelete::before(*self.ledgers.keys().next()?)));
         (first <= self.last_confirmed?).then_some(first)
     }
 
-    /// The mark before everything that is still there.
+    /// Returns the mark-delete position just before the oldest readable entry.
     pub fn earliest(&self) -> MarkDelete {
         match (self.ledgers.keys().next(), self.last_confirmed) {
             (Some(first), _) => self.skip_expired(MarkDelete::before(*first)),
@@ -344,19 +361,20 @@ impl LedgerList {
         }
     }
 
-    /// The mark after everything confirmed.
+    /// Returns the mark-delete position just after the last confirmed entry.
     pub fn latest(&self) -> MarkDelete {
         self.last_confirmed.map_or_else(|| self.earliest(), MarkDelete::after)
     }
 
-    /// Whether there is a confirmed entry at the position.
+    /// Returns whether `position` holds a confirmed entry.
     pub fn holds(&self, position: Position) -> bool {
         self.last_confirmed.is_some_and(|last| position <= last)
             && self.get(position.ledger_id).is_some()
             && self.valid_from(position) == position
     }
 
-    /// Whether the position is in a ledger before all of these: its entry may live on in a compacted ledger only.
+    /// Returns whether `ledger_id` is older than all listed ledgers. Its entries can then exist only in a
+    /// compacted ledger.
     pub fn is_before_all(&self, ledger_id: LedgerId) -> bool {
         match (self.ledgers.keys().next(), self.last_confirmed) {
             (Some(first), _) => ledger_id < *first,
@@ -364,8 +382,9 @@ impl LedgerList {
         }
     }
 
-    /// Moves a mark that is in a deleted ledger, or beyond the confirmed end, to the nearest valid place.
-    /// Never skips an entry that can still be read, in either direction. A mark before all ledgers stays.
+    /// Moves a mark that is in a deleted ledger, or beyond the last confirmed entry, to the nearest valid
+    /// place. Never skips a readable entry in either direction. A mark before the first ledger is returned
+    /// unchanged.
     pub fn clamp(&self, mark: MarkDelete) -> MarkDelete {
         if self.ledgers.is_empty() {
             return mark;
@@ -386,7 +405,7 @@ impl LedgerList {
         }
     }
 
-    /// Confirmed entries after `mark`, up to and including `up_to`.
+    /// Counts the confirmed entries after `mark`, up to and including `up_to`.
     pub fn count_between(&self, mark: MarkDelete, up_to: Position) -> u64 {
         let Some(end) = self.last_confirmed.map(|last| last.min(up_to)) else { return 0 };
         let from = mark.next_position();
@@ -404,12 +423,12 @@ impl LedgerList {
             .sum()
     }
 
-    /// Confirmed entries after `mark`.
+    /// Counts the confirmed entries after `mark`.
     pub fn count_after(&self, mark: MarkDelete) -> u64 {
         self.last_confirmed.map_or(0, |last| self.count_between(mark, last))
     }
 
-    /// The last confirmed entry, if it is in this ledger.
+    /// Returns the id of the last confirmed entry, if that entry is in ledger `id`.
     pub(super) fn confirmed_in(&self, id: LedgerId) -> Option<EntryId> {
         self.last_confirmed.filter(|last| last.ledger_id == id).map(|last| last.entry_id)
     }
@@ -429,7 +448,8 @@ mod tests {
         Position::new(LedgerId(ledger), EntryId(entry))
     }
 
-    /// Ledgers 2 (3 entries), 4 (empty), 6 (2 entries), 9 (open, 0 and 1 confirmed).
+    /// Builds a list of the ledgers 2 (3 entries), 4 (empty), 6 (2 entries) and 9 (open, with entries 0 and 1
+    /// confirmed).
     fn list() -> LedgerList {
         let mut list = LedgerList::new(BTreeMap::from([
             (LedgerId(2), closed(3)),
@@ -486,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn when_every_ledger_is_gone_the_last_position_is_not() {
+    fn the_last_position_is_kept_when_every_ledger_is_deleted() {
         let mut list = list();
         for id in [2, 4, 6, 9] {
             list.remove(LedgerId(id));

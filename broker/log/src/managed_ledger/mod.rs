@@ -1,9 +1,9 @@
-//! The managed ledger: the entries of a topic, in an ordered list of ledgers of which the last one takes
-//! appends.
+//! Stores the entries of a topic in an ordered list of ledgers, of which the last one accepts appends.
 //!
-//! Owned by one topic, which appends through [`ManagedLedger`], waits on [`ManagedLedger::next`] and reads
-//! through an [`MlReader`]. It must never know what an entry means, who produced it or who has yet to consume
-//! it. Decisions (navigation, rollover, trimming, queueing during a rollover) are made in files without IO.
+//! One topic owns the managed ledger. It appends through [`ManagedLedger`], waits on [`ManagedLedger::next`]
+//! and reads through an [`MlReader`]. This module must never know what an entry means, or which clients
+//! produce or consume it. The decision logic (navigation, rollover, trimming, queueing during a rollover) is
+//! in files that do no IO.
 
 mod append_queue;
 mod backlog;
@@ -37,9 +37,10 @@ pub mod test_store;
 #[cfg(test)]
 mod tests;
 
+pub use compat::Refusal;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
-pub use error::{AppendRefused, MlError, Refusal};
+pub use error::{AppendErrorKind, AppendRefused, MlError};
 pub use housekeeping::MlStats;
 pub use indexing::Indexes;
 pub use info::{Unused, parse_position};
@@ -51,5 +52,5 @@ pub use reader::MlReader;
 pub use shell::{ManagedLedger, MlEvent};
 pub use stored::StoredLedgers;
 
-/// The property under which a topic's epoch is kept.
+/// The managed ledger property that stores the topic's epoch.
 pub const TOPIC_EPOCH_PROPERTY: &str = "pulsar.topic.epoch";

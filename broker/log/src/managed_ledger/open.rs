@@ -12,11 +12,11 @@ use super::info_store::InfoStore;
 use super::ledger_list::LedgerState;
 use super::shell::ManagedLedger;
 
-/// Tries to take over. Owners that do so at the same time make each other start again; more failures in a row
-/// mean that something else is wrong.
-const ATTEMPTS: usize = 8;
+/// Maximum number of attempts to take a managed ledger over. Brokers that open it concurrently force each
+/// other to retry. More consecutive conflicts than this indicate another problem.
+const TAKE_OVER_ATTEMPTS: usize = 8;
 
-/// Whether the managed ledger exists.
+/// Returns whether the managed ledger exists.
 pub async fn exists(metadata: &SharedMetadata, name: &str) -> Result<bool, MlError> {
     Ok(metadata.get(&layout::managed_ledger(name)).await?.is_some())
 }
@@ -26,19 +26,21 @@ pub async fn exists(metadata: &SharedMetadata, name: &str) -> Result<bool, MlErr
 #[derive(Clone, Debug)]
 pub struct Conditions {
     pub to_open: Vec<Op>,
-    /// Further checks for a managed ledger that does not exist yet. With `None` it is not created.
+    /// Additional checks for a managed ledger that does not exist yet. If this is `None`, the managed ledger
+    /// is not created.
     pub to_create: Option<Vec<Op>>,
 }
 
 impl Conditions {
-    /// The managed ledger is opened or created without any check.
+    /// Conditions that open or create the managed ledger without any check.
     pub const NONE: Conditions = Conditions { to_open: Vec::new(), to_create: Some(Vec::new()) };
 
-    /// The managed ledger is opened if it exists.
+    /// Conditions that open the managed ledger only if it already exists.
     pub const EXISTING: Conditions = Conditions { to_open: Vec::new(), to_create: None };
 }
 
-/// The record of a managed ledger as read, if there was one, and an id for its next ledger.
+/// The result of [`ManagedLedger::look`]: the stored record, if there is one, and an id reserved for the next
+/// ledger.
 #[derive(Debug)]
 pub struct Found {
     pub(super) record: Option<Value>,
@@ -46,33 +48,40 @@ pub struct Found {
 }
 
 impl ManagedLedger {
-    /// Opens the managed ledger, and creates it if it does not exist. Afterwards every entry that was ever
-    /// confirmed is there, and an older owner gets no more entries confirmed: its ledgers are fenced, and it
-    /// cannot change the list. No ledger is opened for appends: see [`Self::make_writable`].
+    /// Opens the managed ledger, and creates it if it does not exist.
+    ///
+    /// Afterwards every entry that was ever confirmed is readable. A previous owner cannot get more entries
+    /// confirmed, because its ledgers are fenced and it cannot change the list. No ledger is opened for
+    /// appends; see [`Self::make_writable`].
     pub async fn open(env: MlEnv, name: &str, config: MlConfig) -> Result<Self, MlError> {
         let found = Self::look(&env, name, false).await?;
         Self::open_found(env, name, config, found).await
     }
 
-    /// Reads what [`open_found`](Self::open_found) needs, and changes nothing, so that it may run beside
-    /// other reads. With `for_writing`, `open_found` also creates a ledger for appends, unless the managed
-    /// ledger is terminated or there are too few bookies: then that is left to [`Self::make_writable`].
+    /// Reads the metadata that [`open_found`](Self::open_found) needs. It does not change the managed ledger,
+    /// so it may run concurrently with other reads.
+    ///
+    /// With `for_writing`, `open_found` also creates a ledger for appends, unless the managed ledger is
+    /// terminated or there are too few bookies. In that case [`Self::make_writable`] creates the ledger
+    /// later.
     pub async fn look(env: &MlEnv, name: &str, for_writing: bool) -> Result<Found, MlError> {
         let record = env.metadata.get(&layout::managed_ledger(name)).await?;
-        // The id is taken after the list was read, and is used only if the list has not changed since. So it
-        // is above the ids of all ledgers that the list ever had, deleted ones included. A cursor may stand
-        // behind a deleted ledger, and would take entries of a ledger with a lower id for consumed.
+        // The id is reserved after the list was read, and is used only if the list has not changed since. It
+        // is therefore higher than the id of every ledger that the list ever had, including deleted ones. A
+        // cursor may point into a deleted ledger, and would treat the entries of a ledger with a lower id as
+        // consumed.
         let id = match for_writing {
-            true => env.ledgers.new_id().await.inspect_err(|error| not_writable(name, error)).ok(),
+            true => env.ledgers.new_id().await.inspect_err(|error| log_create_failure(name, error)).ok(),
             false => None,
         };
         Ok(Found { record, id })
     }
 
-    /// [`open`](Self::open), after a look at it. What has changed since is read again.
+    /// Opens like [`open`](Self::open), using the metadata that [`look`](Self::look) has read. Reads the
+    /// metadata again if it has changed since.
     pub async fn open_found(env: MlEnv, name: &str, config: MlConfig, found: Found) -> Result<Self, MlError> {
         let opened = Self::open_if(env, name, config, found, &Conditions::NONE).await?;
-        Ok(opened.expect("there is no condition that could fail"))
+        Ok(opened.expect("opening without conditions always returns a managed ledger"))
     }
 
     /// Does the same as [`open_found`](Self::open_found), but returns `None` if one of the conditions does not hold.
@@ -95,11 +104,11 @@ impl ManagedLedger {
     }
 }
 
-/// Returns the record, and the ledger that was created for appends with the version of its record. Returns `None` if a
-/// condition does not hold.
+/// Recovers the open ledgers and writes the record as the new owner. Returns the record, and the ledger
+/// created for appends with its metadata version. Returns `None` if a condition does not hold.
 ///
-/// One transaction writes the list, deletes the empty ledgers that it no longer names, and creates the new
-/// one. So a crash leaves neither an orphan nor a listed ledger that does not exist.
+/// One transaction writes the list, deletes the empty ledgers that were removed from it, and creates the new
+/// ledger. A crash therefore leaves neither an orphan nor a listed ledger that does not exist.
 async fn take_over(
     env: &MlEnv,
     name: &str,
@@ -108,7 +117,7 @@ async fn take_over(
     conditions: &Conditions,
 ) -> Result<Option<(InfoStore, Option<(Draft, Version)>)>, MlError> {
     let key = layout::managed_ledger(name);
-    for _ in 0..ATTEMPTS {
+    for _ in 0..TAKE_OVER_ATTEMPTS {
         let mut checks = conditions.to_open.clone();
         let (mut record, expect) = match &found.record {
             None => {
@@ -120,8 +129,9 @@ async fn take_over(
         };
         let empty = match recover_open_ledgers(env, config, &mut record).await {
             Ok(empty) => empty,
-            // An empty ledger goes together with its place in the list: unless that is as it was, this was the old owner's
-            // last write, and there is another look to take.
+            // The previous owner deletes an empty ledger and removes it from the list in one transaction. If
+            // the record has changed since it was read, that explains the missing ledger, so the takeover is
+            // retried with the new record.
             Err(error @ MlError::Ledger(LedgerError::NoSuchLedger(_))) => {
                 let version = |found: &Found| found.record.as_ref().map(|value| value.version);
                 let again = ManagedLedger::look(env, name, found.id.is_some()).await?;
@@ -140,8 +150,8 @@ async fn take_over(
             }
             record.list.push_open(draft.id());
         }
-        // Always written: the new version keeps an older owner from adding a ledger, and the new owner number
-        // keeps any other owner from taking this for its own write.
+        // The record is always written. Its new version keeps the previous owner from adding a ledger, and
+        // the new owner id keeps other owners from mistaking this write for their own.
         record.owner = env.random.next_u64();
         // The new owner may have clients and then crash, so the stored record must not say that the topic is unused.
         let unused = record.unused.take();
@@ -151,7 +161,7 @@ async fn take_over(
             [put].into_iter().chain(checks.clone()).chain(deletions).chain(draft.as_ref().map(Draft::put));
         match env.metadata.transact(ops.collect()).await {
             Ok(versions) => {
-                // The list's put is the first one, the ledger's the last.
+                // The first operation wrote the list, and the last one wrote the new ledger's metadata.
                 let mut info = store(env, name, record, version_of_put(versions.first())?);
                 info.found_unused = unused;
                 let draft = match draft {
@@ -172,21 +182,21 @@ async fn take_over(
     Err(MlError::Fenced(name.to_owned()))
 }
 
-/// `None`: no ledger can be opened for appends now.
+/// Prepares the metadata of a new ledger for appends. Returns `None` if no ledger can be created now.
 fn draft(env: &MlEnv, name: &str, config: &MlConfig, record: &Record, id: LedgerId) -> Option<Draft> {
     if record.terminated.is_some() || !record.list.may_follow(id) {
         return None;
     }
     let drafted = env.ledgers.draft(id, config.ledger_options(name, None));
-    drafted.inspect_err(|error| not_writable(name, error)).ok()
+    drafted.inspect_err(|error| log_create_failure(name, error)).ok()
 }
 
-fn not_writable(managed_ledger: &str, error: &LedgerError) {
-    tracing::debug!(managed_ledger, %error, "open it to write at once");
+fn log_create_failure(managed_ledger: &str, error: &LedgerError) {
+    tracing::debug!(managed_ledger, %error, "could not create a ledger while opening the topic; one is created before the first append");
 }
 
-/// Recovers open ledgers, oldest first. An owner that has crashed may have left two: the full one and the
-/// next. Returns the ids of those that are empty, which leave the list.
+/// Recovers the open ledgers, oldest first. A crashed owner may have left two: the full ledger and its
+/// successor. Removes the empty ones from the list and returns their ids.
 async fn recover_open_ledgers(
     env: &MlEnv,
     config: &MlConfig,

@@ -11,49 +11,64 @@ use tokio::sync::mpsc;
 use super::error::MlError;
 use super::ledger_list::LedgerList;
 
-/// Closed ledgers whose metadata is kept at hand: as many as a topic has subscriptions at different places, usually.
-/// One costs a few hundred bytes.
+/// Maximum number of closed ledgers whose readers are cached. This usually covers all subscriptions of a
+/// topic that read at different positions. Each reader takes a few hundred bytes.
 const MAX_CACHED_READERS: usize = 16;
 
-/// Reports of missing ledgers to the owner. If the channel is full, the next read reports them again.
-const GONE_MAX: usize = 16;
+/// Capacity of the channel that reports missing ledgers to the managed ledger. If the channel is full, the
+/// next failed read reports the ledger again.
+const MISSING_REPORTS_MAX: usize = 16;
 
-/// Reads confirmed entries. Cheap to clone, and valid as long as the managed ledger is, over rollovers and trims.
+/// A reader of confirmed entries. It is cheap to clone, and stays valid across rollovers and trims for the
+/// life of the managed ledger.
 #[derive(Clone)]
 pub struct MlReader {
     shared: Arc<Shared>,
     skips_expired: bool,
 }
 
-/// The state that the owner shares with its readers. Locks are held for a look-up, never across an await.
+/// The state that a managed ledger shares with its readers. Locks are held only for a lookup, never across an
+/// await.
 pub(super) struct Shared {
     client: Client,
     password: Bytes,
     view: Mutex<View>,
-    /// Least recently used first.
+    /// Cached readers of closed ledgers, least recently used first.
     cache: Mutex<Vec<Reader>>,
-    gone: mpsc::Sender<LedgerId>,
+    missing_ledgers: mpsc::Sender<LedgerId>,
 }
 
 struct View {
     list: Arc<LedgerList>,
-    /// Readers of the ledgers that are still written: they know the newest confirmed entry without asking.
+    /// Readers of the ledgers that are still being written. They get the last confirmed entry from the
+    /// writer, without a request to a bookie.
     open: Vec<Reader>,
 }
 
 impl Shared {
-    /// The owner must let go of the ledgers that are received: no bookie knows them.
+    /// Creates the shared state and a channel that reports ledgers that no bookie stores. The managed ledger
+    /// must remove the reported ledgers from its list.
     pub(super) fn new(
         client: Client,
         password: Bytes,
         list: LedgerList,
     ) -> (Arc<Self>, mpsc::Receiver<LedgerId>) {
         let view = View { list: Arc::new(list), open: Vec::new() };
-        let (gone, receiver) = mpsc::channel(GONE_MAX);
-        (Arc::new(Self { client, password, view: Mutex::new(view), cache: Mutex::default(), gone }), receiver)
+        let (missing_ledgers, receiver) = mpsc::channel(MISSING_REPORTS_MAX);
+        (
+            Arc::new(Self {
+                client,
+                password,
+                view: Mutex::new(view),
+                cache: Mutex::default(),
+                missing_ledgers,
+            }),
+            receiver,
+        )
     }
 
-    /// Tells the readers of a changed list. Called when ledgers come, close or go, not for each entry.
+    /// Publishes a changed ledger list to the readers. Called when a ledger is added, closed or removed, not
+    /// for each entry.
     pub(super) fn set_view(&self, list: LedgerList, open: Vec<Reader>) {
         self.cache().retain(|reader| list.get(reader.id()).is_some());
         *self.view() = View { list: Arc::new(list), open };
@@ -91,14 +106,14 @@ impl Shared {
         Ok(reader)
     }
 
-    /// After a read has failed.
+    /// Handles a failed read: evicts the cached reader, and reports the ledger if no bookie stores it.
     async fn on_failed(&self, id: LedgerId, error: &LedgerError) {
-        // The metadata behind the reader may be out of date: re-replication moves entries to other bookies.
+        // The reader's metadata may be stale, because re-replication moves entries to other bookies.
         self.cache().retain(|reader| reader.id() != id);
         if matches!(error, LedgerError::NoSuchEntry(..)) && matches!(self.client.is_gone(id).await, Ok(true))
         {
-            // If it is full, the next read tells.
-            _ = self.gone.try_send(id);
+            // If the channel is full, the next failed read reports the ledger again.
+            _ = self.missing_ledgers.try_send(id);
         }
     }
 }
@@ -108,17 +123,21 @@ impl MlReader {
         Self { shared, skips_expired: true }
     }
 
-    /// Returns a reader that also sees expired entries. It serves searches, and never clients.
+    /// Returns a reader that also reads expired entries. Use it for internal searches, never to serve
+    /// clients.
     pub fn with_expired(self) -> Self {
         Self { skips_expired: false, ..self }
     }
 
-    /// Entries in order, from the first one at or after `from` (which may lie in a ledger that is gone, or past a
-    /// ledger's end) up to and including `up_to`, which must be confirmed. Stops after `max_entries` or once `max_bytes`
-    /// are exceeded; at least one entry is given unless there is none. Positions given are consecutive valid ones.
+    /// Reads consecutive entries, from the first one at or after `from` up to and including `up_to`.
+    ///
+    /// `from` may be in a deleted ledger or past a ledger's end. `up_to` must be confirmed. Reading stops
+    /// after `max_entries`, or once `max_bytes` is exceeded, but returns at least one entry if there is one.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// When not even the first entry can be read. Reading again later is safe. Cancel-safe.
+    ///
+    /// Fails only if the first entry cannot be read. The caller may retry.
     pub async fn read(
         &self,
         from: Position,
@@ -139,7 +158,7 @@ impl MlReader {
                     entries
                         .extend(batch.into_iter().map(|(id, payload)| (Position::new(ledger, id), payload)));
                 }
-                // What has been read already is good; the next read meets the error.
+                // The entries read so far are returned. The next read reports the error.
                 Err(_) if !entries.is_empty() => break,
                 Err(error) => return Err(error),
             }
@@ -147,7 +166,8 @@ impl MlReader {
         Ok(entries)
     }
 
-    /// Bytes of the ledger up to and including the entry, which must be confirmed. Cancel-safe.
+    /// Returns the size in bytes of a ledger up to and including the entry at `position`, which must be
+    /// confirmed. Cancel-safe.
     pub async fn length_at(&self, position: Position) -> Result<u64, MlError> {
         let reader = self.shared.reader_of(position.ledger_id).await?;
         let length = reader.length_at(position.entry_id).await;
@@ -157,7 +177,7 @@ impl MlReader {
         Ok(length?)
     }
 
-    /// The entries of one ledger to be read next.
+    /// Returns the ledger and the inclusive range of entries to read next.
     fn range_at(&self, from: Position, max: usize, up_to: Position) -> Option<(LedgerId, EntryId, EntryId)> {
         let list = self.shared.view().list.clone();
         let mut first = list.valid_from(from);

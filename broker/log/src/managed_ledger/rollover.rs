@@ -4,23 +4,24 @@ use std::time::Duration;
 
 use super::config::MlConfig;
 
-/// The ledger that takes appends, as the decision sees it.
+/// The size and age of the current ledger, which decide whether it is rolled over.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Filling {
-    /// Entries appended.
+pub(super) struct LedgerUsage {
+    /// Number of entries appended.
     pub(super) entries: u64,
-    /// Bytes appended.
+    /// Number of bytes appended.
     pub(super) bytes: u64,
-    /// Time since it was opened.
+    /// Time since the ledger was opened.
     pub(super) age: Duration,
 }
 
-/// Whether the ledger is full, or old enough, to be closed. An empty one never is: it would only litter the list.
-pub(super) fn is_due(filling: Filling, config: &MlConfig) -> bool {
-    filling.entries > 0
-        && (filling.entries >= config.max_entries_per_ledger
-            || filling.bytes >= config.max_bytes_per_ledger
-            || filling.age >= config.max_ledger_age)
+/// Returns whether the ledger is full or old enough to be rolled over. An empty ledger is never rolled over,
+/// because that would only lengthen the list.
+pub(super) fn is_due(usage: LedgerUsage, config: &MlConfig) -> bool {
+    usage.entries > 0
+        && (usage.entries >= config.max_entries_per_ledger
+            || usage.bytes >= config.max_bytes_per_ledger
+            || usage.age >= config.max_ledger_age)
 }
 
 #[cfg(test)]
@@ -44,8 +45,8 @@ mod tests {
             (1, 1, 5, true),
         ];
         for (entries, bytes, seconds, expected) in cases {
-            let filling = Filling { entries, bytes, age: Duration::from_secs(seconds) };
-            assert_eq!(is_due(filling, &config), expected, "{filling:?}");
+            let usage = LedgerUsage { entries, bytes, age: Duration::from_secs(seconds) };
+            assert_eq!(is_due(usage, &config), expected, "{usage:?}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! [`ManagedLedger`]: connects the tail, the list of ledgers and the readers to bookies, metadata and time.
+//! Implements [`ManagedLedger`], which connects the tail, the ledger list and the readers to the bookies, the
+//! metadata store and the clock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,51 +13,53 @@ use tokio::sync::mpsc;
 
 use super::append_queue::AppendQueue;
 use super::config::{MlConfig, MlEnv};
-use super::error::{AppendRefused, MlError, Refusal};
+use super::error::{AppendErrorKind, AppendRefused, MlError};
 use super::idle::Idle;
 use super::info_store::InfoStore;
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::reader::{MlReader, Shared};
-use super::rollover::{self, Filling};
-use super::tail::{self, Next, Tail, TailEvent};
-use crate::trouble::Trouble;
+use super::rollover::{self, LedgerUsage};
+use super::tail::{self, NextLedger, Tail, TailEvent};
+use crate::failure_log::Trouble;
 
-/// Pause after a new ledger could not be opened for a rollover. Meanwhile the old ledger goes on beyond its
-/// limits.
+/// Backoff after a new ledger could not be created for a rollover. Meanwhile the current ledger grows beyond
+/// its limits.
 const CREATE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-static NO_LEDGER: Trouble = Trouble::new("open a ledger for a topic to write to");
+static CREATE_FAILURES: Trouble = Trouble::new("create a ledger for a topic");
 
-/// Events for the owner of a managed ledger.
+/// An event that a managed ledger reports to its owner.
 #[derive(Debug)]
 pub enum MlEvent {
-    /// Every entry appended up to this position is durable. Monotonic; confirmations are merged.
+    /// All entries up to and including this position are durable. The position only increases, and one event
+    /// may cover several appends.
     Confirmed {
         /// The newest durable position.
         up_to: Position,
     },
-    /// After [`ManagedLedger::start_writing`]: appends are taken.
+    /// A ledger was opened after [`ManagedLedger::start_writing`], so appends are accepted.
     Writable,
-    /// After [`ManagedLedger::start_writing`]: no ledger could be opened. It may be tried again.
+    /// No ledger could be opened after [`ManagedLedger::start_writing`]. The caller may retry.
     NotWritable(LedgerError),
     /// A ledger was closed and appends go to the next one.
     RolledOver {
         /// The ledger that was closed.
         closed: LedgerId,
     },
-    /// Call [`ManagedLedger::trim`] again: it was called while ledgers were being deleted, or the last ledger
-    /// was closed.
+    /// The owner should call [`ManagedLedger::trim`] again, because an earlier trim could not delete all
+    /// eligible ledgers or the last ledger was closed.
     Trimmable,
-    /// Reported once. No append is taken any more, and unconfirmed ones may or may not survive: tell their
-    /// producers, then [`ManagedLedger::open`] it anew.
+    /// The managed ledger has failed. This is reported once. Appends are rejected from then on, and
+    /// unconfirmed entries may or may not survive. The owner must notify their producers and then call
+    /// [`ManagedLedger::open`] again.
     Failed(MlError),
 }
 
-/// The entries of one topic.
+/// The append-only log of one topic, stored as a sequence of ledgers.
 ///
-/// Its owner calls [`Self::next`] all the time: nothing is confirmed, rolled over, trimmed or written down but in there.
-/// No other method waits for anything unless it is `async`.
+/// The owner must poll [`Self::next`] continuously, because that call drives all confirmations, rollovers,
+/// trims and metadata writes. Methods that are not `async` never wait.
 pub struct ManagedLedger {
     pub(super) env: MlEnv,
     pub(super) name: String,
@@ -64,25 +67,29 @@ pub struct ManagedLedger {
     pub(super) info: InfoStore,
     pub(super) tail: Tail,
     pub(super) shared: Arc<Shared>,
-    /// Listed ledgers that no bookie knows, reported by readers.
-    gone: mpsc::Receiver<LedgerId>,
-    /// A ledger being created, for the next rollover.
+    /// Reports from readers about listed ledgers that no bookie stores.
+    missing_ledgers: mpsc::Receiver<LedgerId>,
+    /// The pending creation of the next ledger.
     pub(super) creating: Option<BoxFuture<'static, Result<Writer, LedgerError>>>,
-    /// The created ledger. It is used once the list that names it is durable.
+    /// The next ledger's writer, and the record generation that lists the ledger. The ledger is used once
+    /// that generation is durable.
     pub(super) prepared: Option<(Writer, u64)>,
     create_not_before: Duration,
-    /// The change of the record that deletes ledgers, until it is durable. Only one is under way at a time.
-    pub(super) leaving: Option<u64>,
-    /// Ledgers could have been trimmed while others were being deleted.
+    /// The record generation that deletes ledgers, until it is durable. Only one deletion is in progress at a
+    /// time.
+    pub(super) pending_deletion: Option<u64>,
+    /// Whether a trim left eligible ledgers undeleted, so that [`MlEvent::Trimmable`] must follow the pending
+    /// deletion.
     pub(super) trim_missed: bool,
     pub(super) idle: Option<Idle>,
-    /// Appends are refused because the topic is being sealed.
+    /// Whether appends are rejected because the managed ledger is being closed, terminated or deleted.
     pub(super) stopping: bool,
     pub(super) failed: Option<MlError>,
     pub(super) create_error: Option<LedgerError>,
-    has_no_ledger: bool,
+    last_create_failed: bool,
     confirmed_unreported: bool,
-    /// Rare events only, so it stays short.
+    /// Events that [`Self::next`] has not returned yet. Confirmations are not queued here, so the queue stays
+    /// short.
     pub(super) events: VecDeque<MlEvent>,
 }
 
@@ -90,12 +97,12 @@ pub(super) enum Step {
     Tail(TailEvent),
     Recorded(Result<u64, MlError>),
     Created(Result<Writer, LedgerError>),
-    Gone(LedgerId),
+    LedgerMissing(LedgerId),
 }
 
 impl ManagedLedger {
     pub(super) fn from_parts(env: MlEnv, name: &str, config: MlConfig, info: InfoStore) -> Self {
-        let (shared, gone) =
+        let (shared, missing_ledgers) =
             Shared::new(env.ledgers.clone(), config.password.clone(), info.record().list.clone());
         Self {
             env,
@@ -104,44 +111,49 @@ impl ManagedLedger {
             info,
             tail: Tail::Idle,
             shared,
-            gone,
+            missing_ledgers,
             creating: None,
             prepared: None,
             create_not_before: Duration::ZERO,
-            leaving: None,
+            pending_deletion: None,
             trim_missed: false,
             idle: None,
             stopping: false,
             failed: None,
             create_error: None,
-            has_no_ledger: false,
+            last_create_failed: false,
             confirmed_unreported: false,
             events: VecDeque::new(),
         }
     }
 
-    /// The ledgers, and finding one's way among their positions.
+    /// Returns the list of ledgers, which also navigates between positions.
     pub fn ledgers(&self) -> &LedgerList {
         &self.info.record().list
     }
 
-    /// The newest durable entry.
+    /// Returns the position of the newest durable entry.
     pub fn last_confirmed(&self) -> Option<Position> {
         self.ledgers().last_confirmed()
     }
 
-    /// Reads what is confirmed. Remains valid over rollovers and trims.
+    /// Returns a reader of confirmed entries. The reader stays valid across rollovers and trims.
     pub fn reader(&self) -> MlReader {
         MlReader::new(self.shared.clone())
     }
 
-    /// Appends an entry and gives its position at once. It is durable when [`MlEvent::Confirmed`] covers the position;
-    /// appends are confirmed in order. While one ledger gives way to the next, entries are queued, up to a limit.
+    /// Appends an entry and returns its position immediately. The entry is durable once
+    /// [`MlEvent::Confirmed`] covers the position. Appends are confirmed in order. During a rollover, entries
+    /// are queued up to a limit.
     ///
     /// # Errors
-    /// Gives the entry back; nothing was appended.
+    ///
+    /// If the append is rejected, nothing was appended and the error contains the entry.
     pub fn append(&mut self, entry: Bytes) -> Result<Position, AppendRefused> {
-        assert!(self.ledgers().next_index().is_none(), "every entry of an indexed log is counted");
+        assert!(
+            self.ledgers().next_index().is_none(),
+            "an indexed log accepts entries only through append_indexed"
+        );
         self.append_parts(None, entry)
     }
 
@@ -151,7 +163,7 @@ impl ManagedLedger {
         entry: Bytes,
     ) -> Result<Position, AppendRefused> {
         if self.stopping || self.info.record().terminated.is_some() {
-            return Err(AppendRefused { reason: Refusal::Terminated, entry });
+            return Err(AppendRefused { reason: AppendErrorKind::Terminated, entry });
         }
         let position =
             self.tail.append(prefix, entry).map_err(|(reason, entry)| AppendRefused { reason, entry })?;
@@ -159,17 +171,17 @@ impl ManagedLedger {
         Ok(position)
     }
 
-    /// Whether appends are taken.
+    /// Returns whether appends are accepted.
     pub fn is_writable(&self) -> bool {
         !self.stopping && self.info.record().terminated.is_none() && self.tail.is_writable()
     }
 
-    /// Whether appends would not be taken because the last try to open a ledger for them failed.
+    /// Returns whether appends are rejected because the last attempt to create a ledger failed.
     pub fn lacks_bookies(&self) -> bool {
-        self.has_no_ledger && !self.tail.is_writable()
+        self.last_create_failed && !self.tail.is_writable()
     }
 
-    /// Has a ledger opened for appends unless there is one; [`Self::next`] reports how it went.
+    /// Starts opening a ledger for appends, unless one is open. [`Self::next`] reports the result.
     pub fn start_writing(&mut self) {
         if matches!(self.tail, Tail::Idle) && self.prepared.is_none() && !self.stopping {
             self.create_error = None;
@@ -177,10 +189,13 @@ impl ManagedLedger {
         }
     }
 
-    /// Waits until appends are taken. Cancel-safe: what was begun goes on in [`Self::next`].
+    /// Waits until appends are accepted. Cancel-safe: [`Self::next`] continues any work that this call
+    /// started.
     ///
     /// # Errors
-    /// When no ledger can be opened now (it may be tried again), or the managed ledger has failed.
+    ///
+    /// Fails if no ledger can be created now, in which case the caller may retry, or if the managed ledger
+    /// has failed.
     pub async fn make_writable(&mut self) -> Result<(), MlError> {
         self.create_error = None;
         loop {
@@ -193,14 +208,16 @@ impl ManagedLedger {
             if self.tail.is_writable() || self.stopping {
                 return Ok(());
             }
-            // Not before a ledger that is being closed is.
+            // This has no effect while the previous ledger is still being closed, so it is called in every
+            // iteration.
             self.start_writing();
             let step = self.step().await;
             self.on_step(step);
         }
     }
 
-    /// Waits for the next event. Cancel-safe. After [`MlEvent::Failed`] only housekeeping goes on.
+    /// Waits for the next event. Cancel-safe. After [`MlEvent::Failed`], nothing more is confirmed or
+    /// written.
     pub async fn next(&mut self) -> MlEvent {
         loop {
             if let (true, Some(up_to)) = (self.confirmed_unreported, self.last_confirmed()) {
@@ -215,8 +232,8 @@ impl ManagedLedger {
         }
     }
 
-    /// Waits for the next thing to happen. Everything awaited lives in `self` or is itself cancel-safe, and what
-    /// happened is acted on without waiting: so dropping this loses nothing.
+    /// Waits for the next internal event. Cancel-safe, because every awaited future is stored in `self` or is
+    /// itself cancel-safe, and the caller handles the result without awaiting.
     pub(super) async fn step(&mut self) -> Step {
         tokio::select! {
             biased;
@@ -225,7 +242,7 @@ impl ManagedLedger {
                 Step::Created(created)
             }
             recorded = self.info.next(), if self.failed.is_none() => Step::Recorded(recorded),
-            Some(ledger) = self.gone.recv() => Step::Gone(ledger),
+            Some(ledger) = self.missing_ledgers.recv() => Step::LedgerMissing(ledger),
             event = self.tail.next() => Step::Tail(event),
         }
     }
@@ -239,7 +256,7 @@ impl ManagedLedger {
             Step::Created(Err(error)) => self.on_create_failed(error),
             Step::Recorded(Ok(generation)) => self.on_recorded(generation),
             Step::Recorded(Err(error)) => self.fail(error),
-            Step::Gone(ledger) => self.on_gone(ledger),
+            Step::LedgerMissing(ledger) => self.on_ledger_missing(ledger),
         }
     }
 
@@ -248,7 +265,7 @@ impl ManagedLedger {
             return;
         }
         self.tail = Tail::Failed;
-        (self.creating, self.prepared, self.leaving) = (None, None, None);
+        (self.creating, self.prepared, self.pending_deletion) = (None, None, None);
         self.failed = Some(error.clone());
         self.events.push_back(MlEvent::Failed(error));
     }
@@ -264,14 +281,15 @@ impl ManagedLedger {
     pub(super) fn roll_over_if_due(&mut self) {
         let Tail::Writing { writer, opened_at } = &self.tail else { return };
         let now = self.env.clock.now();
-        let filling = Filling {
+        let usage = LedgerUsage {
             entries: tail::entries_of(writer),
             bytes: writer.length(),
             age: now.saturating_sub(*opened_at),
         };
-        // Expired entries free their space only with their ledger, so that must stop growing.
+        // The space of expired entries is freed only when their whole ledger is deleted, so that ledger must
+        // stop growing.
         let has_expired = self.ledgers().expired().is_some_and(|last| last.ledger_id == writer.id());
-        if (has_expired || rollover::is_due(filling, &self.config))
+        if (has_expired || rollover::is_due(usage, &self.config))
             && self.prepared.is_none()
             && !self.stopping
             && now >= self.create_not_before
@@ -287,11 +305,12 @@ impl ManagedLedger {
         }
     }
 
-    /// The list must name a ledger before its first entry exists: what is not listed would never be recovered.
+    /// Adds a newly created ledger to the list. The list must be durable before the ledger's first entry is
+    /// written, because an unlisted ledger would never be recovered.
     fn on_created(&mut self, writer: Writer) {
         let id = writer.id();
         if !self.ledgers().may_follow(id) {
-            let reason = format!("ledger {id} was made after a ledger with a higher id");
+            let reason = format!("the new ledger {id} has a lower id than an earlier ledger of the topic");
             self.fail(MlError::Corrupt { name: self.name.clone(), reason });
             return;
         }
@@ -305,11 +324,12 @@ impl ManagedLedger {
         self.prepared = Some((writer, generation));
     }
 
-    /// The ledger in use goes on beyond its limits; without one, the owner must know.
+    /// Handles a failure to create a ledger. The current ledger grows beyond its limits. If there is none,
+    /// the owner gets [`MlEvent::NotWritable`].
     fn on_create_failed(&mut self, error: LedgerError) {
         let now = self.env.clock.now();
-        NO_LEDGER.failed(now, &self.name, &error);
-        self.has_no_ledger = true;
+        CREATE_FAILURES.failed(now, &self.name, &error);
+        self.last_create_failed = true;
         self.create_not_before = now + CREATE_RETRY_DELAY;
         if matches!(self.tail, Tail::Idle) {
             self.create_error = Some(error.clone());
@@ -318,7 +338,7 @@ impl ManagedLedger {
     }
 
     fn on_recorded(&mut self, generation: u64) {
-        if self.leaving.take_if(|needed| *needed <= generation).is_some()
+        if self.pending_deletion.take_if(|needed| *needed <= generation).is_some()
             && std::mem::take(&mut self.trim_missed)
         {
             self.events.push_back(MlEvent::Trimmable);
@@ -329,11 +349,11 @@ impl ManagedLedger {
     }
 
     pub(super) fn start_using(&mut self, writer: Writer) {
-        self.has_no_ledger = false;
-        NO_LEDGER.worked();
+        self.last_create_failed = false;
+        CREATE_FAILURES.worked();
         match self.tail {
             Tail::Writing { .. } => {
-                let next = Next { writer, queue: AppendQueue::default() };
+                let next = NextLedger { writer, queue: AppendQueue::default() };
                 if let Some((id, entries)) = self.tail.seal(Some(next)) {
                     self.info.record_mut().list.set_state(id, LedgerState::Sealed { entries });
                 }
@@ -363,21 +383,29 @@ impl ManagedLedger {
     fn record_closed(&mut self, id: LedgerId, closed: ClosedLedger) {
         let entries = closed.last_entry.map_or(0, |last| last.0 + 1);
         let closed_at_ms = self.env.clock.unix_ms();
-        if entries == 0 && self.leaving.is_none() {
-            assert!(self.ledgers().confirmed_in(id).is_none(), "only an empty ledger leaves the list unread");
-            self.leaving = Some(self.info.drop_ledgers(&[id]));
+        if entries == 0 && self.pending_deletion.is_none() {
+            assert!(
+                self.ledgers().confirmed_in(id).is_none(),
+                "a ledger that is dropped as empty must have no confirmed entries"
+            );
+            self.pending_deletion = Some(self.info.drop_ledgers(&[id]));
         } else {
             let state = LedgerState::Closed { entries, size: closed.length, closed_at_ms };
             self.info.change(|record| record.list.set_state(id, state));
         }
     }
 
-    /// The positions of what was queued have been given out: they must come true.
-    fn use_next(&mut self, next: Next) {
-        let Next { mut writer, queue } = next;
+    /// Switches to the next ledger and appends the queued entries. Each entry must get the position that was
+    /// already returned to the caller.
+    fn use_next(&mut self, next: NextLedger) {
+        let NextLedger { mut writer, queue } = next;
         for (index, (prefix, entry)) in queue.into_entries().enumerate() {
             match writer.append_parts(prefix, entry) {
-                Ok(id) => assert_eq!(id, EntryId(index as u64), "a queued entry keeps its position"),
+                Ok(id) => assert_eq!(
+                    id,
+                    EntryId(index as u64),
+                    "a queued entry must get the position that it was assigned"
+                ),
                 Err(refused) => return self.fail(refused.error.into()),
             }
         }
@@ -388,7 +416,7 @@ impl ManagedLedger {
         self.shared.set_view(self.ledgers().clone(), self.tail.readers());
     }
 
-    /// The mark after everything confirmed.
+    /// Returns the mark-delete position just after the last confirmed entry.
     pub fn latest(&self) -> MarkDelete {
         self.ledgers().latest()
     }

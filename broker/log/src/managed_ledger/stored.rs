@@ -1,4 +1,4 @@
-//! The stored record of a managed ledger, for brokers that have not opened it. Reading it changes nothing.
+//! Reads the stored record of a managed ledger without opening or changing the managed ledger.
 
 use super::backlog::{Extent, bytes_after};
 use super::config::Retention;
@@ -6,9 +6,9 @@ use super::error::MlError;
 use super::info::{Record, Unused};
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
-use super::trim::{self, Last};
+use super::trim::{self, LastLedger};
 
-/// The stored list of ledgers.
+/// The ledger list of a managed ledger as stored in the metadata store.
 #[derive(Debug)]
 pub struct StoredLedgers {
     list: LedgerList,
@@ -16,13 +16,14 @@ pub struct StoredLedgers {
 }
 
 impl StoredLedgers {
-    /// Reads the record of the managed ledger `name`.
+    /// Decodes the record of the managed ledger `name`.
     pub fn decode(name: &str, record: &[u8]) -> Result<Self, MlError> {
         let Record { list, unused, .. } = Record::decode(name, record)?;
         Ok(Self { list, unused })
     }
 
-    /// Since when the topic has had no client, if its last owner has noted that.
+    /// Returns the time since which the topic has had no client, in ms since the Unix epoch, if its last
+    /// owner recorded it.
     pub fn unused_since_ms(&self) -> Option<u64> {
         self.unused.map(|unused| unused.since_ms)
     }
@@ -32,22 +33,22 @@ impl StoredLedgers {
         Ok(Record::decode(name, record)?.incarnation)
     }
 
-    /// The ledgers.
+    /// Returns the list of ledgers.
     pub fn list(&self) -> &LedgerList {
         &self.list
     }
 
-    /// Whether every ledger's end is known. If not, the owner is still at work, or was when it ended.
+    /// Returns whether all ledgers are closed. If not, the topic's owner is still running or has crashed.
     pub fn is_closed(&self) -> bool {
         self.list.iter().all(|(_, info)| matches!(info.state, LedgerState::Closed { .. }))
     }
 
-    /// Bytes of all entries, of closed ledgers.
+    /// Returns the total size of the closed ledgers, in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.list.iter().map(|(_, info)| info.closed_size()).sum()
     }
 
-    /// Bytes of the entries after the mark, about.
+    /// Estimates the bytes of the entries after `mark`.
     pub fn bytes_after(&self, mark: MarkDelete) -> u64 {
         let extent = |(id, info): (_, &super::LedgerInfo)| Extent {
             id,
@@ -57,13 +58,16 @@ impl StoredLedgers {
         bytes_after(&self.list.iter().map(extent).collect::<Vec<_>>(), mark)
     }
 
-    /// When ledgers can be let go of, in ms since 1970; `now_ms` if some can now, `None` if something else must happen first.
-    /// `slowest` is the lowest durable mark-delete of a topic that has subscriptions; `None`: it has none.
+    /// Returns the time at which ledgers can next be trimmed, in ms since the Unix epoch. Returns `now_ms` if
+    /// some can be trimmed now, and `None` if the passage of time alone releases none.
+    ///
+    /// `slowest` is the lowest durable mark-delete position, or `None` if the topic has no subscriptions.
     pub fn next_trim(&self, slowest: Option<MarkDelete>, retention: Retention, now_ms: u64) -> Option<u64> {
         self.next_trim_of(slowest, retention, slowest.is_some(), now_ms)
     }
 
-    /// Like [`Self::next_trim`], and the caller decides whether the last ledger may go.
+    /// Returns the same as [`Self::next_trim`], but the caller decides whether the last ledger may be
+    /// deleted.
     pub fn next_trim_of(
         &self,
         slowest: Option<MarkDelete>,
@@ -71,7 +75,7 @@ impl StoredLedgers {
         last_may_go: bool,
         now_ms: u64,
     ) -> Option<u64> {
-        let last = if last_may_go { Last::MayGo } else { Last::Stays };
+        let last = if last_may_go { LastLedger::MayDelete } else { LastLedger::Keep };
         match trim::trimmable(&self.list, slowest, retention, last, now_ms).is_empty() {
             true => trim::next_release(&self.list, slowest, retention, last).filter(|at| *at > now_ms),
             false => Some(now_ms),

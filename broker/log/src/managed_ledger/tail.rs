@@ -1,4 +1,4 @@
-//! The tail of the log: the ledger that takes appends, and the rollover to the next one.
+//! Manages the tail of the log: the ledger that accepts appends, and the rollover to the next one.
 //!
 //! ```text
 //! Idle ──> Writing ──> Draining ──> Closing ──> Writing (the next ledger) | Idle (stopped)
@@ -13,40 +13,40 @@ use magnetar_ledger::{AppendError, ClosedLedger, Event, LedgerError, Reader, Wri
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use super::append_queue::AppendQueue;
-use super::error::Refusal;
+use super::error::AppendErrorKind;
 
-/// Where appends go.
+/// The state of the ledger that receives appends.
 pub(super) enum Tail {
-    /// No ledger takes appends.
+    /// No ledger is open for appends.
     Idle,
     /// Appends go to this ledger.
     Writing { writer: Writer, opened_at: Duration },
-    /// Nothing more goes to `old`; what follows waits until all of `old` is confirmed, for entries of the new ledger
-    /// must not survive a crash that those of the old one do not.
-    Draining { old: Writer, next: Option<Next> },
-    /// All of the old ledger is confirmed and its end is being written down.
+    /// `old` receives no more appends. New entries are queued until all entries of `old` are confirmed,
+    /// because a later entry must not survive a crash that loses an earlier one.
+    Draining { old: Writer, next: Option<NextLedger> },
+    /// All entries of the old ledger are confirmed, and its metadata is being updated to close it.
     Closing {
         old: Reader,
         closing: BoxFuture<'static, Result<ClosedLedger, LedgerError>>,
-        next: Option<Next>,
+        next: Option<NextLedger>,
     },
-    /// A ledger failed: nothing is taken or confirmed any more.
+    /// A ledger has failed. No more entries are accepted or confirmed.
     Failed,
 }
 
-/// The ledger that follows, and what waits for it.
-pub(super) struct Next {
+/// The next ledger of a rollover, and the entries queued for it.
+pub(super) struct NextLedger {
     pub(super) writer: Writer,
     pub(super) queue: AppendQueue,
 }
 
-/// What happens at the tail.
+/// An event from the ledger that is being written or closed.
 pub(super) enum TailEvent {
-    /// Everything up to here is durable.
+    /// All entries up to and including this position are durable.
     Confirmed(Position),
     /// The old ledger is closed.
     Closed(LedgerId, ClosedLedger),
-    /// The ledger takes no more.
+    /// The ledger has failed and accepts no more entries.
     Failed(LedgerError),
 }
 
@@ -55,28 +55,28 @@ impl Tail {
         &mut self,
         prefix: Option<Bytes>,
         entry: Bytes,
-    ) -> Result<Position, (Refusal, Bytes)> {
+    ) -> Result<Position, (AppendErrorKind, Bytes)> {
         match self {
             Self::Writing { writer, .. } => match writer.append_parts(prefix, entry) {
                 Ok(id) => Ok(Position::new(writer.id(), id)),
                 Err(AppendError { error: LedgerError::Busy { .. }, payload }) => {
-                    Err((Refusal::QueueFull, payload))
+                    Err((AppendErrorKind::QueueFull, payload))
                 }
-                Err(refused) => Err((Refusal::Failed, refused.payload)),
+                Err(refused) => Err((AppendErrorKind::Failed, refused.payload)),
             },
             Self::Draining { next: Some(next), .. } | Self::Closing { next: Some(next), .. } => next
                 .queue
                 .push(prefix, entry)
                 .map(|index| Position::new(next.writer.id(), EntryId(index)))
-                .map_err(|entry| (Refusal::QueueFull, entry)),
-            Self::Failed => Err((Refusal::Failed, entry)),
+                .map_err(|entry| (AppendErrorKind::QueueFull, entry)),
+            Self::Failed => Err((AppendErrorKind::Failed, entry)),
             Self::Idle | Self::Draining { next: None, .. } | Self::Closing { next: None, .. } => {
-                Err((Refusal::NotWritable, entry))
+                Err((AppendErrorKind::NotWritable, entry))
             }
         }
     }
 
-    /// The ledger that the next append goes to.
+    /// Returns the ledger that the next append goes to.
     pub(super) fn appending(&self) -> Option<LedgerId> {
         match self {
             Self::Writing { writer, .. } => Some(writer.id()),
@@ -87,7 +87,7 @@ impl Tail {
         }
     }
 
-    /// The next event; pending when nothing can happen. Cancel-safe.
+    /// Waits for the next event. Stays pending while the tail is idle or failed. Cancel-safe.
     pub(super) async fn next(&mut self) -> TailEvent {
         self.start_closing();
         match self {
@@ -103,8 +103,9 @@ impl Tail {
         }
     }
 
-    /// From `Writing` to `Draining`; any other state stays. Gives the number of entries of the ledger that is left.
-    pub(super) fn seal(&mut self, next: Option<Next>) -> Option<(LedgerId, u64)> {
+    /// Moves from `Writing` to `Draining`, and returns the id and entry count of the sealed ledger. Does
+    /// nothing in any other state.
+    pub(super) fn seal(&mut self, next: Option<NextLedger>) -> Option<(LedgerId, u64)> {
         match std::mem::replace(self, Self::Failed) {
             Self::Writing { writer, .. } => {
                 let sealed = (writer.id(), entries_of(&writer));
@@ -118,8 +119,9 @@ impl Tail {
         }
     }
 
-    /// Once the old ledger is closed: takes the next one out of `Closing` and leaves `Idle`.
-    pub(super) fn take_next(&mut self) -> Option<Next> {
+    /// Moves from `Closing` to `Idle` and returns the next ledger, if any. Call this once the old ledger is
+    /// closed.
+    pub(super) fn take_next(&mut self) -> Option<NextLedger> {
         match std::mem::replace(self, Self::Idle) {
             Self::Closing { next, .. } => next,
             other => {
@@ -129,7 +131,7 @@ impl Tail {
         }
     }
 
-    /// Whether appends are taken, at once or into the queue.
+    /// Returns whether appends are accepted, either directly or into the rollover queue.
     pub(super) fn is_writable(&self) -> bool {
         matches!(
             self,
@@ -137,7 +139,7 @@ impl Tail {
         )
     }
 
-    /// Readers of the ledgers that are open now.
+    /// Returns readers for the ledgers that are currently open.
     pub(super) fn readers(&self) -> Vec<Reader> {
         match self {
             Self::Writing { writer, .. } => vec![writer.reader()],
@@ -145,7 +147,8 @@ impl Tail {
                 let next = next.iter().map(|next| next.writer.reader());
                 std::iter::once(old.reader()).chain(next).collect()
             }
-            // Its record does not tell its end yet, so a reader opened now might not see all of it.
+            // The old ledger's metadata does not have its end yet, so a newly opened reader might miss its
+            // last entries.
             Self::Closing { old, next, .. } => {
                 let next = next.iter().map(|next| next.writer.reader());
                 std::iter::once(old.clone()).chain(next).collect()
@@ -154,7 +157,7 @@ impl Tail {
         }
     }
 
-    /// Bytes in the ledgers that are not closed yet, with what waits.
+    /// Returns the bytes in the ledger that is not closed yet, plus the bytes queued for the next ledger.
     pub(super) fn open_bytes(&self) -> u64 {
         match self {
             Self::Writing { writer, .. } => writer.length(),
@@ -164,7 +167,7 @@ impl Tail {
         }
     }
 
-    /// Entries that wait for the next ledger, and their bytes.
+    /// Returns the number of entries queued for the next ledger, and their size in bytes.
     pub(super) fn queued(&self) -> (usize, usize) {
         match self {
             Self::Draining { next: Some(next), .. } | Self::Closing { next: Some(next), .. } => {
@@ -174,7 +177,7 @@ impl Tail {
         }
     }
 
-    /// The name of the state, for statistics.
+    /// Returns the name of the state for statistics.
     pub(super) fn state_name(&self) -> &'static str {
         match self {
             Self::Idle => "NoLedgerOpened",
@@ -196,11 +199,11 @@ impl Tail {
     }
 }
 
-/// Entries appended to a ledger.
+/// Returns the number of entries appended to a ledger, including unconfirmed ones.
 pub(super) fn entries_of(writer: &Writer) -> u64 {
     writer.last_add_pushed().map_or(0, |last| last.0 + 1)
 }
 
-fn queued_bytes(next: &Option<Next>) -> u64 {
+fn queued_bytes(next: &Option<NextLedger>) -> u64 {
     next.as_ref().map_or(0, |next| next.queue.bytes() as u64)
 }

@@ -1,4 +1,4 @@
-//! Three bookies and a ledger client, for the tests of managed ledgers and cursors.
+//! Starts three bookies and a ledger client for the tests of managed ledgers and cursors.
 
 use std::sync::Arc;
 
@@ -30,8 +30,9 @@ impl Cluster {
         ManagedLedger::open(self.env.clone(), NAME, config).await.expect("opened")
     }
 
-    /// As seen by an owner whose store is lost at its transaction after the next `left` ones, applied or not.
-    pub fn env_lost_after(&self, left: usize, applies: bool) -> MlEnv {
+    /// Returns an environment whose metadata store becomes unavailable after `left` more transactions.
+    /// `applies` decides whether the failing transactions are still applied.
+    pub fn env_failing_after(&self, left: usize, applies: bool) -> MlEnv {
         let store = Lost { store: self.env.metadata.clone(), left: left.into(), applies };
         MlEnv { metadata: Arc::new(store), ..self.env.clone() }
     }
@@ -47,7 +48,7 @@ impl Cluster {
 
 pub const NAME: &str = "public/default/persistent/topic";
 
-/// Rolls over after a few entries.
+/// Returns a configuration that rolls over after ten entries.
 pub fn small_ledgers() -> MlConfig {
     MlConfig { max_entries_per_ledger: 10, ..MlConfig::default() }
 }
@@ -72,7 +73,7 @@ pub async fn append(ml: &mut ManagedLedger, numbers: std::ops::Range<usize>) -> 
     positions
 }
 
-/// Everything that is there, read in small steps.
+/// Reads all confirmed entries in small batches.
 pub async fn read_all(ml: &ManagedLedger) -> Vec<(Position, Bytes)> {
     let (reader, mut all) = (ml.reader(), Vec::new());
     let Some(up_to) = ml.last_confirmed() else { return all };

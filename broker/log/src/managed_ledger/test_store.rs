@@ -1,4 +1,4 @@
-//! A metadata store that is lost, for tests of crashes.
+//! Simulates losing the connection to the metadata store, for crash tests.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,22 +8,22 @@ use magnetar_common::metadata::{
     Lease, MetadataError, MetadataStore, Op, SharedMetadata, Value, Version, Watch,
 };
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
 
-/// A store that this owner loses after some transactions; of the one that it was lost at, it never hears.
+/// A metadata store wrapper whose transactions fail as unavailable after the next `left` ones.
 pub struct Lost {
     pub store: SharedMetadata,
     pub left: AtomicUsize,
-    /// Whether the last one was applied.
+    /// Whether a transaction that reports a failure is still applied.
     pub applies: bool,
 }
 
 impl MetadataStore for Lost {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Value>> {
+    fn get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         self.store.get(key)
     }
 
-    fn children<'a>(&'a self, key: &'a str) -> Answer<'a, Vec<String>> {
+    fn children<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Vec<String>> {
         self.store.children(key)
     }
 
@@ -32,11 +32,11 @@ impl MetadataStore for Lost {
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Answer<'a, Vec<(String, Value)>> {
+    ) -> StoreFuture<'a, Vec<(String, Value)>> {
         self.store.scan(prefix, after, limit)
     }
 
-    fn transact(&self, ops: Vec<Op>) -> Answer<'_, Vec<Option<Version>>> {
+    fn transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
         let take = |left: usize| left.checked_sub(1);
         let reached = self.left.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok();
         Box::pin(async move {
@@ -50,7 +50,7 @@ impl MetadataStore for Lost {
         })
     }
 
-    fn next_sequence<'a>(&'a self, parent: &'a str) -> Answer<'a, u64> {
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> StoreFuture<'a, u64> {
         self.store.next_sequence(parent)
     }
 
@@ -58,7 +58,7 @@ impl MetadataStore for Lost {
         self.store.watch(prefix)
     }
 
-    fn grant_lease(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {
         self.store.grant_lease(ttl)
     }
 }

@@ -1,4 +1,4 @@
-//! Managed ledgers over three real bookies.
+//! Tests managed ledgers against three real bookies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,7 +43,7 @@ async fn rollover_keeps_order_and_next_may_be_dropped_at_any_time() {
     let mut last = None;
     for number in 0..300 {
         positions.push(ml.append(payload(number)).unwrap());
-        // Polled once and dropped: whatever was under way must go on the next time.
+        // The future is polled once and dropped. Any work in progress must continue in the next call.
         if let Some(MlEvent::Confirmed { up_to }) = ml.next().now_or_never() {
             assert!(last < Some(up_to), "confirmations ascend");
             last = Some(up_to);
@@ -51,7 +51,7 @@ async fn rollover_keeps_order_and_next_may_be_dropped_at_any_time() {
         tokio::task::yield_now().await;
     }
     confirmed(&mut ml, *positions.last().unwrap()).await;
-    assert!(ml.ledgers().len() > 1, "it has rolled over");
+    assert!(ml.ledgers().len() > 1, "the ledger has rolled over");
     assert!(positions.is_sorted_by(|a, b| a < b));
     assert_eq!(read_all(&ml).await, numbered(&positions));
     drop(ml);
@@ -72,13 +72,16 @@ async fn an_older_owner_gets_nothing_confirmed() {
     let failed = loop {
         match old.next().await {
             MlEvent::Failed(error) => break error,
-            MlEvent::Confirmed { .. } => panic!("confirmed after it was fenced"),
+            MlEvent::Confirmed { .. } => panic!("an entry was confirmed after the owner was fenced"),
             _ => {}
         }
     };
     assert!(matches!(failed, MlError::Ledger(_)), "{failed}");
-    assert_eq!(old.append(payload(100)).unwrap_err().reason, Refusal::Failed);
-    assert!(matches!(idle.make_writable().await, Err(MlError::Fenced(_))), "it may not list a ledger");
+    assert_eq!(old.append(payload(100)).unwrap_err().reason, AppendErrorKind::Failed);
+    assert!(
+        matches!(idle.make_writable().await, Err(MlError::Fenced(_))),
+        "a fenced owner must not add a ledger"
+    );
     assert_eq!(read_all(&new).await, numbered(&positions));
     cluster.stop().await;
 }
@@ -120,9 +123,9 @@ async fn trimmed_ledgers_are_deleted_and_the_rest_stays_readable() {
     cluster.stop().await;
 }
 
-/// So it is after the metadata store was put back to a backup, for what was trimmed since.
+/// This happens when the metadata store is restored from a backup that lists ledgers that were trimmed since.
 #[tokio::test]
-async fn a_listed_ledger_that_no_bookie_knows_is_passed_over() {
+async fn a_listed_ledger_that_no_bookie_stores_is_skipped() {
     let cluster = Cluster::start().await;
     let unknown = cluster.env.ledgers.create(small_ledgers().ledger_options(NAME, None)).await.unwrap().id();
     let mut ml = cluster.open(small_ledgers()).await;
@@ -141,7 +144,7 @@ async fn a_listed_ledger_that_no_bookie_knows_is_passed_over() {
     let mut ml = cluster.open(small_ledgers()).await;
     assert_eq!(ml.ledgers().len(), 2);
     let first = Position::new(unknown, EntryId(0));
-    ml.reader().read(first, 1, 100, positions[9]).await.expect_err("it holds nothing");
+    ml.reader().read(first, 1, 100, positions[9]).await.expect_err("no bookie stores the ledger");
     while ml.ledgers().len() > 1 || !ml.is_at_rest() {
         _ = ml.next().now_or_never();
         tokio::task::yield_now().await;
@@ -151,9 +154,9 @@ async fn a_listed_ledger_that_no_bookie_knows_is_passed_over() {
     cluster.stop().await;
 }
 
-/// They stayed until something else happened to the topic.
+/// Without the event, those ledgers would stay until something else triggers a trim.
 #[tokio::test]
-async fn what_could_leave_while_other_ledgers_were_leaving_is_told_when_those_are_gone() {
+async fn a_trim_during_a_deletion_reports_trimmable_when_the_deletion_ends() {
     let cluster = Cluster::start().await;
     let mut ml = cluster.open(small_ledgers()).await;
     let mut positions = Vec::new();
@@ -162,16 +165,16 @@ async fn what_could_leave_while_other_ledgers_were_leaving_is_told_when_those_ar
         while !matches!(ml.next().await, MlEvent::RolledOver { .. }) {}
     }
     assert_eq!(ml.trim(Some(positions[15].into())), 1);
-    assert_eq!(ml.trim(Some(positions[25].into())), 0, "not yet");
-    let told = async { while !matches!(ml.next().await, MlEvent::Trimmable) {} };
-    tokio::time::timeout(std::time::Duration::from_secs(20), told).await.expect("told");
+    assert_eq!(ml.trim(Some(positions[25].into())), 0, "the first deletion is still in progress");
+    let reported = async { while !matches!(ml.next().await, MlEvent::Trimmable) {} };
+    tokio::time::timeout(std::time::Duration::from_secs(20), reported).await.expect("reported");
     assert_eq!(ml.trim(Some(positions[25].into())), 1);
     cluster.stop().await;
 }
 
-/// A bug: they were never deleted, because no list named them.
+/// Ledgers that outlive their topic's record are orphans and would never be deleted.
 #[tokio::test]
-async fn a_topic_whose_deletion_was_not_answered_leaves_no_ledgers() {
+async fn a_deletion_whose_response_is_lost_leaves_no_ledgers() {
     let cluster = Cluster::start().await;
     let store = Arc::new(Lost {
         store: cluster.env.metadata.clone(),
@@ -207,19 +210,19 @@ async fn a_clean_close_leaves_nothing_to_recover_and_no_empty_ledger() {
 }
 
 #[tokio::test]
-async fn a_terminated_topic_takes_no_appends_again_and_keeps_its_properties() {
+async fn a_terminated_topic_rejects_appends_and_keeps_its_properties() {
     let cluster = Cluster::start().await;
     let mut ml = cluster.open(MlConfig::default()).await;
     ml.set_property(TOPIC_EPOCH_PROPERTY, "7").await.unwrap();
     let positions = append(&mut ml, 0..3).await;
     let unconfirmed = ml.append(payload(3)).unwrap();
     assert_eq!(ml.terminate().await.unwrap(), unconfirmed.into());
-    assert_eq!(ml.append(payload(4)).unwrap_err().reason, Refusal::Terminated);
+    assert_eq!(ml.append(payload(4)).unwrap_err().reason, AppendErrorKind::Terminated);
     drop(ml);
     let mut ml = cluster.open(MlConfig::default()).await;
     assert_eq!(ml.property(TOPIC_EPOCH_PROPERTY), Some("7"));
     assert_eq!(ml.terminated(), Some(unconfirmed.into()));
-    assert_eq!(ml.append(payload(4)).unwrap_err().reason, Refusal::Terminated);
+    assert_eq!(ml.append(payload(4)).unwrap_err().reason, AppendErrorKind::Terminated);
     assert_eq!(read_all(&ml).await.len(), positions.len() + 1);
     cluster.stop().await;
 }
@@ -239,14 +242,14 @@ async fn a_deleted_topic_leaves_neither_record_nor_ledgers() {
     cluster.stop().await;
 }
 
-/// More bookies than there are: no ledger can be made.
+/// Returns a configuration that needs more bookies than the cluster has, so that no ledger can be created.
 fn without_bookies() -> MlConfig {
     MlConfig { quorums: Quorums { ensemble: 9, write: 3, ack: 2 }, ..MlConfig::default() }
 }
 
-/// The last ledger stayed until another one followed it, which full disks did not allow.
+/// Deleting the last ledger must not require a successor, because full disks prevent creating one.
 #[tokio::test]
-async fn what_everybody_has_read_is_given_back_without_a_writable_bookie() {
+async fn consumed_ledgers_are_deleted_without_a_writable_bookie() {
     let cluster = Cluster::start().await;
     let mut ml = cluster.open(MlConfig::default()).await;
     let positions = append(&mut ml, 0..5).await;
@@ -262,7 +265,7 @@ async fn what_everybody_has_read_is_given_back_without_a_writable_bookie() {
     assert_eq!((ml.last_confirmed(), ml.size_bytes()), (Some(last), 0));
     assert_eq!(read_all(&ml).await, []);
     let next = append(&mut ml, 5..6).await;
-    assert!(next[0] > last, "positions only ever grow");
+    assert!(next[0] > last, "positions only increase");
     assert_eq!(ml.ledgers().count_after(last.into()), 1);
     cluster.stop().await;
 }
@@ -275,10 +278,10 @@ async fn a_ledger_that_was_consumed_and_left_alone_is_closed_and_the_next_append
     let mut ml = ManagedLedger::open(env, NAME, MlConfig::default()).await.unwrap();
     let last = *append(&mut ml, 0..5).await.last().unwrap();
     ml.trim_all(last.into());
-    let at = ml.tidy_deadline(Some(last.into()), true).expect("it is looked at again");
+    let at = ml.tidy_deadline(Some(last.into()), true).expect("another trim is scheduled");
     clock.advance(at - magnetar_common::clock::Clock::now(&*clock));
-    assert_eq!(ml.trim_all(last.into()), 0, "it has to be closed first");
-    assert_eq!(ml.append(payload(9)).unwrap_err().reason, Refusal::NotWritable);
+    assert_eq!(ml.trim_all(last.into()), 0, "the ledger must be closed first");
+    assert_eq!(ml.append(payload(9)).unwrap_err().reason, AppendErrorKind::NotWritable);
     while !matches!(ml.next().await, MlEvent::Trimmable) {}
     assert_eq!(ml.trim_all(last.into()), 1);
     assert!(append(&mut ml, 5..6).await[0] > last);
@@ -287,7 +290,7 @@ async fn a_ledger_that_was_consumed_and_left_alone_is_closed_and_the_next_append
 }
 
 #[tokio::test]
-async fn a_topic_that_is_closed_takes_what_everybody_has_read_along() {
+async fn closing_a_topic_deletes_its_consumed_ledger() {
     let cluster = Cluster::start().await;
     for (read, stays) in [(false, true), (true, false)] {
         let mut ml = cluster.open(MlConfig::default()).await;

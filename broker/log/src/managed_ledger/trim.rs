@@ -6,34 +6,36 @@ use super::config::Retention;
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 
-/// Whether the last ledger of the list may go like the others.
+/// Whether a trim may delete the last ledger of the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Last {
-    /// It stays: a reader without a durable cursor may need it, or one that is yet to come to a topic without
-    /// subscriptions.
-    Stays,
-    /// All readers have durable cursors.
-    MayGo,
+pub(super) enum LastLedger {
+    /// The last ledger is kept. A reader without a durable cursor may need it, as may a future reader of a
+    /// topic without subscriptions.
+    Keep,
+    /// The last ledger may be deleted, because all readers have durable cursors.
+    MayDelete,
 }
 
-impl Last {
+impl LastLedger {
     fn candidates(self, list: &LedgerList) -> usize {
         match self {
-            Last::Stays => list.len().saturating_sub(1),
-            Last::MayGo => list.len(),
+            LastLedger::Keep => list.len().saturating_sub(1),
+            LastLedger::MayDelete => list.len(),
         }
     }
 }
 
-/// The ledgers at the front of the list that every durable cursor has passed and that retention no longer holds.
+/// Returns the ledgers at the front of the list that every durable cursor has passed and that retention does
+/// not keep.
 ///
-/// `slowest` is the lowest durable mark-delete; `None` means that no durable cursor holds anything. Only a prefix goes: the
-/// entries that remain have no gaps. A ledger whose entries have all expired always goes.
+/// `slowest` is the lowest durable mark-delete position, or `None` if there is no durable cursor. Only a
+/// prefix of the list is returned, so the remaining entries have no gaps. A ledger whose entries have all
+/// expired is always included.
 pub(super) fn trimmable(
     list: &LedgerList,
     slowest: Option<MarkDelete>,
     retention: Retention,
-    last: Last,
+    last: LastLedger,
     now_ms: u64,
 ) -> Vec<LedgerId> {
     let mut remaining: u64 = list.iter().map(|(_, info)| info.closed_size()).sum();
@@ -53,20 +55,23 @@ pub(super) fn trimmable(
         remaining = after;
         if let (Some(slowest), Some(last)) = (slowest, entries.checked_sub(1)) {
             let unread = list.count_between(slowest, Position::new(id, EntryId(last)));
-            assert_eq!(unread, 0, "ledger {id} has entries after the slowest cursor, which is at {slowest}");
+            assert_eq!(
+                unread, 0,
+                "ledger {id} must not be trimmed while it has entries after the slowest cursor at {slowest}"
+            );
         }
         gone.push(id);
     }
     gone
 }
 
-/// When the retention time of the first ledger ends, in ms since 1970. `None`: something else must happen
-/// first.
+/// Returns the time at which the retention of the first ledger ends, in ms since the Unix epoch. Returns
+/// `None` if the passage of time alone does not release that ledger.
 pub(super) fn next_release(
     list: &LedgerList,
     slowest: Option<MarkDelete>,
     retention: Retention,
-    last: Last,
+    last: LastLedger,
 ) -> Option<u64> {
     let (id, info) = list.iter().take(last.candidates(list)).next()?;
     let LedgerState::Closed { entries, closed_at_ms, .. } = info.state else { return None };
@@ -92,7 +97,8 @@ mod tests {
     use super::super::ledger_list::LedgerInfo;
     use super::*;
 
-    /// Ledgers 1, 2, 3 of 10 entries and 100 bytes, closed at 1, 2 and 3 s, and the open ledger 4.
+    /// Builds a list of the ledgers 1, 2 and 3, each with 10 entries and 100 bytes and closed at 1, 2 and 3
+    /// s, and the open ledger 4.
     fn list() -> LedgerList {
         let mut list = LedgerList::new(
             (1..=3)
@@ -111,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_goes_when_all_have_passed_it_and_retention_lets_it() {
+    fn a_ledger_is_trimmed_when_consumed_and_not_retained() {
         let none = Retention::NONE;
         let keep = |seconds: Option<u64>, size_bytes| Retention {
             time: seconds.map(Duration::from_secs),
@@ -121,22 +127,26 @@ mod tests {
             (mark(1, 8), none, 0, "a cursor still needs ledger 1"),
             (mark(1, 9), none, 1, "passed ledger 1 exactly"),
             (mark(3, 0), none, 2, "in ledger 3"),
-            (mark(4, 5), none, 3, "the open one stays"),
+            (mark(4, 5), none, 3, "the open ledger is kept"),
             (None, none, 3, "no durable cursor"),
-            (None, keep(None, None), 0, "kept for ever"),
-            (None, keep(Some(3), None), 2, "old enough at 5 s: those closed at 1 and 2 s"),
+            (None, keep(None, None), 0, "retention is unlimited"),
+            (None, keep(Some(3), None), 2, "at 5 s the ledgers closed at 1 and 2 s are old enough"),
             (None, keep(Some(60), Some(150)), 1, "200 bytes remain; 100 would be too few"),
-            (None, keep(None, Some(100)), 2, "size decides"),
+            (None, keep(None, Some(100)), 2, "the size limit applies"),
         ];
         for (slowest, retention, expected, why) in cases {
-            assert_eq!(trimmable(&list(), slowest, retention, Last::Stays, 5_000).len(), expected, "{why}");
+            assert_eq!(
+                trimmable(&list(), slowest, retention, LastLedger::Keep, 5_000).len(),
+                expected,
+                "{why}"
+            );
         }
     }
 
     #[test]
-    fn the_first_ledger_goes_when_its_time_is_over_and_everybody_has_passed_it() {
+    fn the_first_ledger_is_released_when_consumed_and_its_retention_ends() {
         let kept = |seconds| Retention { time: Some(Duration::from_secs(seconds)), size_bytes: None };
-        let next = |slowest, retention| next_release(&list(), slowest, retention, Last::Stays);
+        let next = |slowest, retention| next_release(&list(), slowest, retention, LastLedger::Keep);
         assert_eq!(next(mark(1, 9), kept(60)), Some(61_000));
         assert_eq!(next(None, kept(60)), Some(61_000));
         assert_eq!(next(mark(1, 8), kept(60)), None);
@@ -144,16 +154,16 @@ mod tests {
     }
 
     #[test]
-    fn the_last_ledger_goes_when_closed_and_read_by_everybody() {
+    fn the_last_ledger_is_trimmed_when_closed_and_consumed() {
         let mut list = list();
         list.remove(LedgerId(4));
         let gone = |slowest, retention, last| trimmable(&list, slowest, retention, last, 9_000).len();
-        assert_eq!(gone(None, Retention::NONE, Last::Stays), 2);
-        assert_eq!(gone(mark(3, 8), Retention::NONE, Last::MayGo), 2);
-        assert_eq!(gone(mark(3, 9), Retention::NONE, Last::MayGo), 3);
+        assert_eq!(gone(None, Retention::NONE, LastLedger::Keep), 2);
+        assert_eq!(gone(mark(3, 8), Retention::NONE, LastLedger::MayDelete), 2);
+        assert_eq!(gone(mark(3, 9), Retention::NONE, LastLedger::MayDelete), 3);
         let kept = |seconds, size_bytes| Retention { time: Some(Duration::from_secs(seconds)), size_bytes };
-        assert_eq!(gone(mark(3, 9), kept(7, None), Last::MayGo), 2);
-        assert_eq!(gone(mark(3, 9), kept(60, Some(100)), Last::MayGo), 2);
-        assert_eq!(next_release(&list, mark(3, 9), kept(7, None), Last::MayGo), Some(8_000));
+        assert_eq!(gone(mark(3, 9), kept(7, None), LastLedger::MayDelete), 2);
+        assert_eq!(gone(mark(3, 9), kept(60, Some(100)), LastLedger::MayDelete), 2);
+        assert_eq!(next_release(&list, mark(3, 9), kept(7, None), LastLedger::MayDelete), Some(8_000));
     }
 }
