@@ -1,58 +1,60 @@
-//! Advertised addresses: what a process tells clients to dial. Parsed once, when settings are read, so that a
-//! wrong one is refused at the start.
+//! Parses advertised addresses, which a process publishes for clients to connect to. They are parsed when the
+//! settings are read, so an invalid address is rejected at startup.
 //!
-//! Never looks a name up: clients may resolve names that this machine cannot.
+//! This module never resolves a host name, because clients may resolve names that this machine cannot.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
-/// A longer name is no DNS name.
+/// Maximum length of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
-/// A host as it stands in a URL: a name, an IPv4 address, or an IPv6 address in brackets. Read with or without brackets.
+/// A host in the form used in URLs: a name, an IPv4 address, or an IPv6 address in brackets. Parsing accepts
+/// IPv6 addresses with or without brackets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Host(String);
 
-/// A host, and its port if one was named.
+/// A host with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HostPort {
-    /// Where.
+    /// The host name or IP address.
     pub host: Host,
-    /// `None`: the port that is listened on.
+    /// The advertised port, or `None` to advertise the port that the process listens on.
     pub port: Option<u16>,
 }
 
-/// `scheme://host:port`.
+/// A service URL of the form `scheme://host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ServiceUrl {
-    /// `pulsar`, `pulsar+ssl`, `http` or `https`.
+    /// The URL scheme: `pulsar`, `pulsar+ssl`, `http` or `https`.
     pub scheme: String,
-    /// Where.
+    /// The host name or IP address.
     pub host: Host,
-    /// Always named: clients know no default of these.
+    /// The port. It is required, because clients have no default port for these URLs.
     pub port: u16,
 }
 
-/// Not an address that a client can dial.
+/// The error for an advertised address that clients could not connect to.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{text}' cannot be dialled: {advice}")]
+#[error("'{text}' is not an address that clients can connect to: {advice}")]
 pub struct InvalidAddress {
     text: String,
     advice: &'static str,
 }
 
-const NAME_A_HOST: &str = "name a host like broker-1.example.org, 10.0.0.7 or ::1";
-const HOST_ALONE: &str = "name the host alone, without scheme and port";
-const UNSPECIFIED: &str = "it stands for every address of this machine; name one that the others reach";
-const NAME_A_URL: &str = "write scheme://host:port, with pulsar, pulsar+ssl, http or https";
+const EXPECTED_HOST: &str = "use a host name or IP address such as broker-1.example.org, 10.0.0.7 or ::1";
+const EXPECTED_HOST_ONLY: &str = "use only the host, without a scheme or port";
+const UNSPECIFIED: &str =
+    "a wildcard address matches every interface; use a specific address that other machines can reach";
+const EXPECTED_URL: &str = "use scheme://host:port, where the scheme is pulsar, pulsar+ssl, http or https";
 
 fn invalid(text: &str, advice: &'static str) -> InvalidAddress {
     InvalidAddress { text: text.to_owned(), advice }
 }
 
 impl Host {
-    /// As it stands in a URL.
+    /// Returns the host in the form used in URLs.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -71,24 +73,24 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
         if let Some(inside) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            let address: Ipv6Addr = inside.parse().map_err(|_| invalid(text, NAME_A_HOST))?;
+            let address: Ipv6Addr = inside.parse().map_err(|_| invalid(text, EXPECTED_HOST))?;
             return Self::of_address(text, address.into());
         }
         if let Ok(address) = text.parse() {
             return Self::of_address(text, address);
         }
-        // Underscores are no part of DNS, but of names that containers get.
+        // DNS does not allow underscores, but container names often contain them.
         let allowed = |character: char| character.is_ascii_alphanumeric() || "-._".contains(character);
         let parts = text.strip_suffix('.').unwrap_or(text).split('.');
         let is_name = text.len() <= NAME_BYTES_MAX
             && text.chars().all(allowed)
             && parts.clone().all(|part| !part.is_empty() && !part.starts_with('-') && !part.ends_with('-'))
-            // Else it is meant as an IPv4 address, and is none.
+            // A name that consists only of digits and dots is a malformed IPv4 address.
             && !parts.clone().all(|part| part.chars().all(|character| character.is_ascii_digit()));
         match is_name {
             true => Ok(Self(text.to_owned())),
-            false if text.contains(':') || text.contains('/') => Err(invalid(text, HOST_ALONE)),
-            false => Err(invalid(text, NAME_A_HOST)),
+            false if text.contains(':') || text.contains('/') => Err(invalid(text, EXPECTED_HOST_ONLY)),
+            false => Err(invalid(text, EXPECTED_HOST)),
         }
     }
 }
@@ -119,7 +121,7 @@ impl FromStr for ServiceUrl {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        let wrong = || invalid(text, NAME_A_URL);
+        let wrong = || invalid(text, EXPECTED_URL);
         let (scheme, rest) = text.split_once("://").ok_or_else(wrong)?;
         if !["pulsar", "pulsar+ssl", "http", "https"].contains(&scheme) {
             return Err(wrong());
@@ -140,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_of_a_host_comes_out_as_it_stands_in_a_url() {
+    fn every_form_of_a_host_is_normalized_for_urls() {
         for (text, expected) in [
             ("broker-1.example.org", "broker-1.example.org"),
             ("my_compose_broker", "my_compose_broker"),
@@ -154,16 +156,16 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_dial_is_refused_with_what_to_write() {
+    fn an_unusable_address_is_rejected_with_advice() {
         for (text, advice) in [
-            ("", NAME_A_HOST),
-            ("broker 1", NAME_A_HOST),
-            ("a..b", NAME_A_HOST),
-            ("10.0.0.700", NAME_A_HOST),
-            ("[broker]", NAME_A_HOST),
-            ("broker:6650", HOST_ALONE),
-            ("pulsar://broker", HOST_ALONE),
-            ("fe80::1%eth0", HOST_ALONE),
+            ("", EXPECTED_HOST),
+            ("broker 1", EXPECTED_HOST),
+            ("a..b", EXPECTED_HOST),
+            ("10.0.0.700", EXPECTED_HOST),
+            ("[broker]", EXPECTED_HOST),
+            ("broker:6650", EXPECTED_HOST_ONLY),
+            ("pulsar://broker", EXPECTED_HOST_ONLY),
+            ("fe80::1%eth0", EXPECTED_HOST_ONLY),
             ("0.0.0.0", UNSPECIFIED),
             ("::", UNSPECIFIED),
         ] {
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_told_from_the_end_of_an_address() {
+    fn a_port_is_distinguished_from_the_end_of_an_ipv6_address() {
         for (text, host, port) in [
             ("b1", "b1", None),
             ("b1:3181", "b1", Some(3181)),

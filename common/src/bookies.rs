@@ -1,7 +1,7 @@
-//! The registered bookies and their addresses, as the metadata store lists them.
+//! Registers bookies in the metadata store and tracks the registered bookies and their addresses.
 //!
-//! A bookie calls [`register`]; the ledger client follows a [`BookieDirectory`]. Keys and records are
-//! BookKeeper's, so that Apache's clients find our bookies and ours find Apache's.
+//! A bookie calls [`register`], and the ledger client watches a [`BookieDirectory`]. Keys and records use
+//! BookKeeper's format, so Apache's clients find Magnetar's bookies and vice versa.
 
 use crate::layout;
 use crate::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch};
@@ -19,31 +19,33 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// The protocol name that BookKeeper's clients look for.
 const BOOKIE_PROTOCOL: &str = "bookie-rpc";
-/// The property of a registration that holds the rack.
+/// The registration property that holds the bookie's rack.
 const RACK: &str = "rack";
-/// The extension of an endpoint that offers START_TLS.
+/// The endpoint extension that marks support for START_TLS.
 const TLS: &str = "tls";
-/// Pause before a failed listing is tried again. Short against the time a ledger client waits for a bookie.
-const RETRY: Duration = Duration::from_secs(1);
-/// Calls of [`BookieDirectory::refresh`] that are queued. More of them wait.
-const ASKING_MAX: usize = 16;
+/// Delay before a failed listing of bookies is retried. It is short compared with the time that a ledger
+/// client waits for a bookie.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of queued calls of [`BookieDirectory::refresh`]. Further callers wait for space in the
+/// queue.
+const QUEUED_REFRESHES_MAX: usize = 16;
 
-/// Where a bookie is reached.
+/// The address and capabilities that a bookie publishes in its registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceInfo {
-    /// Name or address that clients can dial.
+    /// The host name or IP address that clients connect to.
     pub host: String,
     /// The port of the BookKeeper protocol.
     pub port: u16,
-    /// Connections are upgraded to TLS on request.
+    /// Whether the bookie upgrades connections to TLS on request.
     pub tls: bool,
-    /// The rack that the bookie claims, as `/rack` or `/region/rack`. The rack that an operator has recorded
+    /// The rack that the bookie reports, as `/rack` or `/region/rack`. A rack that an operator has recorded
     /// takes precedence.
     pub rack: Option<String>,
 }
 
 impl ServiceInfo {
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     pub fn address(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
@@ -61,7 +63,8 @@ impl ServiceInfo {
         BookieServiceInfoFormat { endpoints: vec![endpoint], properties }.encode_to_vec().into()
     }
 
-    /// Reads a registration. An empty one is the older form: the id itself is `host:port`.
+    /// Decodes a registration. An empty registration is BookKeeper's older format, in which the bookie id is
+    /// `host:port`.
     fn decode(id: &BookieId, bytes: Bytes) -> Option<Self> {
         if bytes.is_empty() {
             let (host, port) = id.as_str().rsplit_once(':')?;
@@ -75,8 +78,8 @@ impl ServiceInfo {
     }
 }
 
-/// Registers a bookie as writable, for as long as the lease lives, and removes its read-only registration. A
-/// registration of an earlier lease is replaced: the cookie proves the identity, not the registration.
+/// Registers a bookie as writable for the life of the lease, and removes its read-only registration. Replaces
+/// a registration from an earlier lease, because the cookie is what proves a bookie's identity.
 pub async fn register(
     store: &SharedMetadata,
     id: &BookieId,
@@ -84,7 +87,7 @@ pub async fn register(
     lease: LeaseId,
 ) -> Result<(), MetadataError> {
     store.put_ephemeral(&layout::bookie(id), info.encode(), Expect::Any, lease).await?;
-    delete_if_there(store, &layout::bookie_read_only(id)).await
+    delete_if_exists(store, &layout::bookie_read_only(id)).await
 }
 
 /// Registers a bookie as read-only, and removes its writable registration.
@@ -95,110 +98,114 @@ pub async fn register_read_only(
     lease: LeaseId,
 ) -> Result<(), MetadataError> {
     store.put_ephemeral(&layout::bookie_read_only(id), info.encode(), Expect::Any, lease).await?;
-    delete_if_there(store, &layout::bookie(id)).await
+    delete_if_exists(store, &layout::bookie(id)).await
 }
 
-async fn delete_if_there(store: &SharedMetadata, key: &str) -> Result<(), MetadataError> {
+async fn delete_if_exists(store: &SharedMetadata, key: &str) -> Result<(), MetadataError> {
     match store.delete(key, Expect::Any).await {
         Err(MetadataError::NotFound { .. }) => Ok(()),
         other => other,
     }
 }
 
-/// The bookies registered at one moment.
+/// A snapshot of the registered bookies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bookies {
-    writable: BTreeMap<BookieId, Registered>,
-    read_only: BTreeMap<BookieId, Registered>,
+    writable: BTreeMap<BookieId, Registration>,
+    read_only: BTreeMap<BookieId, Registration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Registered {
+struct Registration {
     info: ServiceInfo,
     version: Version,
-    /// See [`Bookies::registration`].
+    /// The registration number that [`Bookies::registration`] returns.
     number: u64,
 }
 
 impl Bookies {
-    /// Bookies that take new ledgers, by id.
+    /// Iterates over the bookies that accept new ledgers, ordered by id.
     pub fn writable(&self) -> impl Iterator<Item = (&BookieId, &ServiceInfo)> {
         self.writable.iter().map(|(id, registered)| (id, &registered.info))
     }
 
-    /// Bookies that serve reads but take no new entries, by id.
+    /// Iterates over the bookies that serve reads but accept no new entries, ordered by id.
     pub fn read_only(&self) -> impl Iterator<Item = (&BookieId, &ServiceInfo)> {
         self.read_only.iter().map(|(id, registered)| (id, &registered.info))
     }
 
-    /// What a registered bookie says of itself.
+    /// Returns the address and capabilities of a registered bookie.
     pub fn info(&self, id: &BookieId) -> Option<&ServiceInfo> {
         self.registered(id).map(|registered| &registered.info)
     }
 
-    /// Changes whenever the bookie registers anew, as it does at each start; `None` while it is not
-    /// registered.
+    /// Returns a number that changes whenever the bookie registers again, as it does at each start. Returns
+    /// `None` if the bookie is not registered.
     pub fn registration(&self, id: &BookieId) -> Option<u64> {
         self.registered(id).map(|registered| registered.number)
     }
 
-    fn registered(&self, id: &BookieId) -> Option<&Registered> {
+    fn registered(&self, id: &BookieId) -> Option<&Registration> {
         self.writable.get(id).or_else(|| self.read_only.get(id))
     }
 
-    /// Reads the registered bookies once. To ask repeatedly, follow them with a [`BookieDirectory`].
+    /// Reads the registered bookies once. For repeated lookups, use a [`BookieDirectory`].
     pub async fn read(store: &SharedMetadata) -> Result<Arc<Self>, MetadataError> {
-        Listing { store: store.clone(), registrations: 0, before: Arc::default() }.again().await
+        Listing { store: store.clone(), registrations: 0, before: Arc::default() }.reload().await
     }
 
-    /// Whether a bookie serves now, writable or read-only, as far as is known.
+    /// Returns whether a bookie is registered as writable or read-only.
     pub fn is_registered(&self, id: &BookieId) -> bool {
         self.writable.contains_key(id) || self.read_only.contains_key(id)
     }
 
-    /// Where a bookie is reached for reads and writes. An unregistered id of the form `host:port` resolves to itself.
+    /// Returns the `host:port` address of a bookie. An unregistered id of the form `host:port` resolves to
+    /// itself.
     pub fn resolve(&self, id: &BookieId) -> Option<String> {
         let info = self.info(id).cloned().or_else(|| ServiceInfo::decode(id, Bytes::new()))?;
         Some(info.address())
     }
 }
 
-/// Follows the registrations. Clones share one background task, which ends with the last clone.
+/// A list of the registered bookies that a watch keeps up to date. Clones share one background task, which
+/// ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct BookieDirectory {
     bookies: watch::Receiver<Arc<Bookies>>,
-    ask: mpsc::Sender<Ask>,
+    refresh: mpsc::Sender<RefreshRequest>,
 }
 
-/// A call of [`BookieDirectory::refresh`] that waits for the next list.
-type Ask = oneshot::Sender<Result<(), MetadataError>>;
+/// The reply channel of a [`BookieDirectory::refresh`] call that waits for the next listing.
+type RefreshRequest = oneshot::Sender<Result<(), MetadataError>>;
 
 impl BookieDirectory {
-    /// Lists the bookies and keeps following them. Must be called within a tokio runtime with its timer on.
+    /// Lists the bookies and starts watching for changes. Must be called within a tokio runtime that has its
+    /// timer enabled.
     pub async fn follow(store: SharedMetadata) -> Result<Self, MetadataError> {
         let watch = store.watch(layout::BOOKIES);
         let mut list = Listing { store, registrations: 0, before: Arc::default() };
-        let (sender, bookies) = watch::channel(list.again().await?);
-        let (ask, asked) = mpsc::channel(ASKING_MAX);
-        tokio::spawn(keep_following(list, watch, asked, sender));
-        Ok(Self { bookies, ask })
+        let (sender, bookies) = watch::channel(list.reload().await?);
+        let (refresh, refreshes) = mpsc::channel(QUEUED_REFRESHES_MAX);
+        tokio::spawn(watch_registrations(list, watch, refreshes, sender));
+        Ok(Self { bookies, refresh })
     }
 
-    /// Reads the list again: afterwards the directory is no older than this call. Needed before acting on
-    /// another record about a bookie, which may be newer than the last list. Cancel-safe.
+    /// Reloads the list, so that it reflects every change made before this call. Call this before acting on
+    /// another record about a bookie, because that record may be newer than the cached list. Cancel-safe.
     pub async fn refresh(&self) -> Result<(), MetadataError> {
-        let (ask, answer) = oneshot::channel();
-        let ended = || MetadataError::Unavailable("the bookies are not followed any more".into());
-        self.ask.send(ask).await.map_err(|_| ended())?;
+        let (refresh, answer) = oneshot::channel();
+        let ended =
+            || MetadataError::Unavailable("the task that watches bookie registrations has stopped".into());
+        self.refresh.send(refresh).await.map_err(|_| ended())?;
         answer.await.map_err(|_| ended())?
     }
 
-    /// The last list.
+    /// Returns the most recent list of bookies.
     pub fn now(&self) -> Arc<Bookies> {
         self.bookies.borrow().clone()
     }
 
-    /// Where a bookie is reached.
+    /// Returns the `host:port` address of a bookie. See [`Bookies::resolve`].
     pub fn resolve(&self, id: &BookieId) -> Option<String> {
         self.bookies.borrow().resolve(id)
     }
@@ -223,18 +230,18 @@ impl BookieDirectory {
     }
 }
 
-async fn keep_following(
+async fn watch_registrations(
     mut list: Listing,
     mut watch: Watch,
-    mut asked: mpsc::Receiver<Ask>,
+    mut refreshes: mpsc::Receiver<RefreshRequest>,
     sender: watch::Sender<Arc<Bookies>>,
 ) {
     let mut stale = false;
     loop {
-        let mut asking = Vec::new();
+        let mut waiting = Vec::new();
         let changed = async {
-            // A list that could not be read is tried again even if nothing more changes.
-            let wait = if stale { RETRY } else { Duration::MAX };
+            // A failed listing is retried even if no further change arrives.
+            let wait = if stale { RETRY_DELAY } else { Duration::MAX };
             match tokio::time::timeout(wait, watch.next()).await {
                 Ok(event) => event.is_some(),
                 Err(_elapsed) => true,
@@ -242,35 +249,36 @@ async fn keep_following(
         };
         tokio::select! {
             alive = changed => if !alive { return },
-            Some(ask) = asked.recv() => asking.push(ask),
+            Some(refresh) = refreshes.recv() => waiting.push(refresh),
             () = sender.closed() => return,
         }
-        // Every kind of change is answered by a new list: it is short. One list serves all that has gathered.
+        // The list is short, so any change reloads all of it. One listing covers all queued events and
+        // refresh requests.
         while watch.next().now_or_never().flatten().is_some() {}
-        asking.extend(std::iter::from_fn(|| asked.try_recv().ok()));
-        let listed = list.again().await;
+        waiting.extend(std::iter::from_fn(|| refreshes.try_recv().ok()));
+        let listed = list.reload().await;
         stale = listed.is_err();
         let answer = listed.map(|bookies| drop(sender.send_replace(bookies)));
         if let Err(error) = &answer {
-            tracing::warn!(%error, "cannot list the bookies; keeping the last list");
+            tracing::warn!(%error, "could not list the bookies; keeping the previous list and retrying");
         }
-        for ask in asking {
-            // The caller may have given up.
-            let _ = ask.send(answer.clone());
+        for refresh in waiting {
+            // The caller may have been cancelled.
+            let _ = refresh.send(answer.clone());
         }
     }
 }
 
-/// Lists the registrations, and numbers those that are new.
+/// A reader of bookie registrations that assigns a number to each new registration.
 struct Listing {
     store: SharedMetadata,
-    /// Numbers given so far.
+    /// The last registration number that was assigned.
     registrations: u64,
     before: Arc<Bookies>,
 }
 
 impl Listing {
-    async fn again(&mut self) -> Result<Arc<Bookies>, MetadataError> {
+    async fn reload(&mut self) -> Result<Arc<Bookies>, MetadataError> {
         let prefix = format!("{}/", layout::BOOKIES);
         let mut bookies = Bookies::default();
         for (key, value) in self.store.scan(&prefix, None, usize::MAX).await? {
@@ -291,12 +299,12 @@ impl Listing {
             _ => return,
         };
         let Ok(id) = BookieId::new(name) else {
-            tracing::warn!(name, "a registration that is no bookie id; ignoring it");
+            tracing::warn!(name, "ignoring a bookie registration whose name is not a valid bookie id");
             return;
         };
         let version = value.version;
         let Some(info) = ServiceInfo::decode(&id, value.bytes) else {
-            tracing::warn!(bookie = %id, "a registration without an address; ignoring it");
+            tracing::warn!(bookie = %id, "ignoring a bookie registration that has no valid address");
             return;
         };
         let before = self.before.registered(&id).filter(|before| before.version == version);
@@ -307,7 +315,7 @@ impl Listing {
             },
             |before| before.number,
         );
-        of.insert(id, Registered { info, version, number });
+        of.insert(id, Registration { info, version, number });
     }
 }
 
@@ -342,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bookie_that_registers_again_is_told_from_one_that_stayed() {
+    async fn a_new_registration_changes_only_that_bookies_number() {
         let store: SharedMetadata = Arc::new(MemoryStore::new());
         let mut directory = BookieDirectory::follow(store.clone()).await.expect("a directory");
         let (one, other) = (BookieId::new("b1").expect("an id"), BookieId::new("b2").expect("an id"));
@@ -353,7 +361,7 @@ mod tests {
         }
         directory.wait_for_writable(2).await;
         let first = directory.now();
-        // At once, over the registration of its earlier life; and after that has gone.
+        // The bookie first registers over its old registration, and then after that registration was deleted.
         for goes_first in [false, true] {
             let before = directory.now();
             if goes_first {
@@ -374,14 +382,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_refreshed_does_not_wait_for_news() {
+    async fn a_refresh_does_not_wait_for_the_watch() {
         let store: SharedMetadata = Arc::new(MemoryStore::new());
         let directory = BookieDirectory::follow(store.clone()).await.expect("a directory");
         let id = BookieId::new("b1").expect("an id");
         let info = ServiceInfo { host: "h".into(), port: 3181, tls: false, rack: None };
         let lease = store.grant_lease(Duration::from_secs(9)).await.expect("a lease");
         register(&store, &id, &info, lease.id()).await.expect("register");
-        assert!(!directory.now().is_registered(&id), "nobody has had the time to tell");
+        assert!(!directory.now().is_registered(&id), "the watch has not delivered the change yet");
         directory.refresh().await.expect("read");
         assert!(directory.now().is_registered(&id));
         store.delete(&layout::bookie(&id), Expect::Any).await.expect("delete");
@@ -391,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_tells_whether_tls_is_offered_and_where_the_bookie_stands() {
+    fn a_registration_carries_tls_support_and_the_rack() {
         let id = BookieId::new("b1").expect("an id");
         for (tls, rack) in [(false, None), (true, Some("/eu/r1".to_owned()))] {
             let info = ServiceInfo { host: "h".into(), port: 3181, tls, rack };

@@ -1,69 +1,72 @@
-//! A budget of bytes in flight: callers wait for a ticket before they take memory.
+//! Limits the bytes in flight. Callers acquire a ticket from the budget before they allocate memory.
 
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bytes are counted in these units: a semaphore counts to 2^32 only.
+/// Number of bytes per semaphore permit. Bytes are counted in units because one acquisition is limited to
+/// 2^32 permits.
 const UNIT_BYTES: usize = 64;
 
-/// Bytes that may be in flight at once. Clones share it.
+/// A limit on the bytes that may be in flight at once. Clones share the same budget.
 #[derive(Clone, Debug)]
 pub struct ByteBudget {
     units: Arc<Semaphore>,
     limit: usize,
 }
 
-/// A part of the budget, given back when dropped.
+/// A reservation of bytes from a [`ByteBudget`], which is released when dropped.
 #[derive(Debug)]
 pub struct Ticket {
     units: OwnedSemaphorePermit,
-    /// Of the budget.
+    /// Total size of the budget, in bytes.
     limit: usize,
 }
 
 impl Ticket {
-    /// Less than half of the budget is left.
+    /// Returns whether less than half of the ticket's budget is still available.
     pub fn is_of_scarce(&self) -> bool {
         self.units.semaphore().available_permits() * UNIT_BYTES < self.limit / 2
     }
 
-    /// Keeps `bytes` of the ticket and gives the rest back. A smaller ticket stays as it is.
+    /// Shrinks the ticket to `bytes` and releases the rest. Does nothing if the ticket is already smaller.
     pub fn keep(&mut self, bytes: usize) {
         let surplus = self.units.num_permits().saturating_sub(bytes.div_ceil(UNIT_BYTES));
         drop(self.units.split(surplus));
     }
 
-    /// Takes another ticket in; both are given back together. Panics when it is of another budget.
+    /// Adds another ticket to this one, so that both are released together. Panics if the tickets belong to
+    /// different budgets.
     pub fn merge(&mut self, other: Ticket) {
         self.units.merge(other.units);
     }
 }
 
 impl ByteBudget {
-    /// A budget of `limit` bytes, rounded up to 64.
+    /// Creates a budget of `limit` bytes, rounded up to a multiple of 64.
     pub fn new(limit: usize) -> Self {
         let units = limit.div_ceil(UNIT_BYTES).clamp(1, Semaphore::MAX_PERMITS);
         Self { units: Arc::new(Semaphore::new(units)), limit: units * UNIT_BYTES }
     }
 
-    /// A ticket for `bytes`, or `None` when too much is in flight. More than the whole budget counts as the whole.
+    /// Reserves `bytes` without waiting, or returns `None` if too few are available. A request larger than
+    /// the budget reserves the whole budget.
     pub fn try_acquire(&self, bytes: usize) -> Option<Ticket> {
         let permit = self.units.clone().try_acquire_many_owned(self.units_of(bytes)).ok()?;
         Some(Ticket { units: permit, limit: self.limit })
     }
 
-    /// Waits for a ticket for `bytes`, in order of asking. Cancel-safe.
+    /// Waits until `bytes` can be reserved. Waiters are served in FIFO order. Cancel-safe.
     pub async fn acquire(&self, bytes: usize) -> Ticket {
         let permit = self.units.clone().acquire_many_owned(self.units_of(bytes)).await;
         Ticket { units: permit.expect("the budget's semaphore is never closed"), limit: self.limit }
     }
 
-    /// Bytes in flight.
+    /// Returns the number of bytes that are currently reserved.
     pub fn used(&self) -> usize {
         self.limit - self.units.available_permits() * UNIT_BYTES
     }
 
-    /// Bytes that may be in flight at once.
+    /// Returns the total size of the budget, in bytes.
     pub fn limit(&self) -> usize {
         self.limit
     }

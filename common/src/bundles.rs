@@ -1,49 +1,50 @@
-//! Bundles: the hash ranges into which a namespace's topics fall, each served by one broker.
+//! Divides a namespace into bundles, which are hash ranges of topic names that one broker each serves.
 //!
-//! Ranges are written `0x00000000_0x40000000`: lower bound inclusive, upper exclusive, except the last one, whose
-//! upper bound 0xffffffff belongs to it.
+//! A range is written as `0x00000000_0x40000000`. The lower bound is inclusive and the upper bound is
+//! exclusive, except that the last range includes 0xffffffff.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// How many bundles a namespace gets unless it asks for others, as in Pulsar.
+/// Default number of bundles in a namespace, as in Pulsar.
 pub const DEFAULT_BUNDLES: u32 = 4;
-/// More are refused: each bundle costs an ownership record.
+/// Maximum number of bundles in a namespace. Each bundle needs an ownership record in the metadata store.
 pub const BUNDLES_MAX: u32 = 65_536;
 
-/// The bundles of a namespace, in the JSON form that Pulsar keeps.
+/// The bundles of a namespace. Serialized in the JSON format that Pulsar stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Json", into = "Json")]
 pub struct Bundles {
-    /// Ascending; the first is 0, the last 0xffffffff; at least two.
+    /// The range boundaries in ascending order. There are at least two; the first is 0 and the last is
+    /// 0xffffffff.
     boundaries: Vec<u32>,
 }
 
-/// One range of hashes: `low` belongs to it, `high` does not, unless it is 0xffffffff.
+/// The hash range of one bundle. `low` is inclusive. `high` is exclusive unless it is 0xffffffff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BundleRange {
     low: u32,
     high: u32,
 }
 
-/// The text is no range.
+/// The error for a string that is not a valid bundle range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no bundle: write it like 0x00000000_0x40000000")]
+#[error("'{0}' is not a bundle range; use the form 0x00000000_0x40000000")]
 pub struct InvalidRange(String);
 
 impl BundleRange {
-    /// The first hash in it.
+    /// Returns the inclusive lower bound of the range.
     pub fn low(self) -> u32 {
         self.low
     }
 
-    /// Whether a hash falls into it.
+    /// Returns whether the range contains `hash`.
     pub fn contains(self, hash: u32) -> bool {
         self.low <= hash && (hash < self.high || self.high == u32::MAX)
     }
 
-    /// Where to cut it into halves; `None` when it is too narrow to be cut.
+    /// Returns the hash at which the range splits into halves, or `None` if the range is too narrow to split.
     pub fn midpoint(self) -> Option<u32> {
         let middle = self.low + (self.high - self.low) / 2;
         (middle > self.low).then_some(middle)
@@ -59,7 +60,7 @@ impl fmt::Display for BundleRange {
 impl FromStr for BundleRange {
     type Err = InvalidRange;
 
-    /// Takes the canonical form only: a range is part of a key.
+    /// Parses a range. Accepts only the canonical spelling, because ranges are part of metadata keys.
     fn from_str(text: &str) -> Result<Self, InvalidRange> {
         let bound = |text: &str| u32::from_str_radix(text.strip_prefix("0x")?, 16).ok();
         let parsed = text.split_once('_').and_then(|(low, high)| Some((bound(low)?, bound(high)?)));
@@ -72,7 +73,7 @@ impl FromStr for BundleRange {
     }
 }
 
-/// The boundaries are no bundles.
+/// The error for stored bundle boundaries that are malformed or do not cover the whole hash space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("bundle boundaries must ascend from 0x00000000 to 0xffffffff")]
 pub struct InvalidBundles;
@@ -91,8 +92,8 @@ impl Default for Bundles {
 }
 
 impl Bundles {
-    /// `count` ranges of equal size, clamped to 1..=65536. What does not divide evenly falls to the last range, as in
-    /// Pulsar: brokers of both kinds must cut at the same places.
+    /// Creates `count` bundles of equal size, with `count` clamped to 1..=65536. The remainder goes to the
+    /// last range, as in Pulsar, because Magnetar and Pulsar brokers must compute the same boundaries.
     pub fn even(count: u32) -> Self {
         let count = u64::from(count.clamp(1, BUNDLES_MAX));
         let step = (1 << 32) / count;
@@ -102,39 +103,39 @@ impl Bundles {
         Self { boundaries }
     }
 
-    /// How many ranges there are.
+    /// Returns the number of bundles.
     pub fn count(&self) -> usize {
         self.boundaries.len() - 1
     }
 
-    /// The range that a hash falls into.
+    /// Returns the range that contains `hash`.
     pub fn of_hash(&self, hash: u32) -> BundleRange {
         let upper = self.boundaries.partition_point(|bound| *bound <= hash).clamp(1, self.count());
         self.range(upper - 1)
     }
 
-    /// The range that a hash falls into, as text.
+    /// Returns the range that contains `hash`, as a string.
     pub fn find(&self, hash: u32) -> String {
         self.of_hash(hash).to_string()
     }
 
-    /// Every range, ascending.
+    /// Iterates over all ranges in ascending order.
     pub fn all(&self) -> impl Iterator<Item = BundleRange> + '_ {
         (0..self.count()).map(|index| self.range(index))
     }
 
-    /// Every range as text, ascending.
+    /// Iterates over all ranges in ascending order, as strings.
     pub fn ranges(&self) -> impl Iterator<Item = String> + '_ {
         self.all().map(|range| range.to_string())
     }
 
-    /// Whether this is one of the ranges.
+    /// Returns whether `range` is exactly one of the bundles.
     pub fn has(&self, range: BundleRange) -> bool {
         self.of_hash(range.low) == range
     }
 
-    /// With one range cut in two at `at`; `None` if `range` is none of them, `at` does not lie inside it, or there would be
-    /// too many.
+    /// Returns the bundles with `range` split in two at `at`. Returns `None` if `range` is not a bundle, `at`
+    /// is not strictly inside it, or the result would exceed [`BUNDLES_MAX`].
     pub fn split(&self, range: BundleRange, at: u32) -> Option<Self> {
         let inside = range.low < at && at < range.high;
         if !self.has(range) || !inside || self.count() >= BUNDLES_MAX as usize {
@@ -145,7 +146,7 @@ impl Bundles {
         Some(Self { boundaries })
     }
 
-    /// The boundaries as text.
+    /// Returns the boundaries as hexadecimal strings.
     pub fn boundaries(&self) -> Vec<String> {
         self.boundaries.iter().map(|bound| format!("{bound:#010x}")).collect()
     }

@@ -1,4 +1,4 @@
-//! Clocks behind a trait, so that tests can move time.
+//! Abstracts time behind a trait, so that tests can control it.
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -10,24 +10,29 @@ use tokio::sync::oneshot;
 /// A clock shared by all parts of a role.
 pub type SharedClock = Arc<dyn Clock>;
 
-/// Monotonic time for decisions, wall time for records.
+/// A source of monotonic time for decisions and of wall-clock time for stored records.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since an arbitrary start; never goes back. Every decision (timeouts, ages within a process) uses this.
+    /// Returns the monotonic time since an arbitrary start. Use it for all decisions, such as timeouts and
+    /// ages within a process.
     fn now(&self) -> Duration;
-    /// Milliseconds since the Unix epoch; may jump. Only for values that outlive the process.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch. It may jump, so use it only for
+    /// values that outlive the process.
     fn unix_ms(&self) -> u64;
-    /// Resolves once `duration` has passed. Cancel-safe: dropping it forgets the timer.
+    /// Resolves once `duration` has passed. Cancel-safe: dropping the future cancels the timer.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 }
 
-/// The machine's clock, with tokio's timer.
+/// The system clock. Sleeps use tokio's timer.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
 }
 
 impl Default for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the machine's clock")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "SystemClock is the only code that may read the system clock"
+    )]
     fn default() -> Self {
         Self { start: Instant::now() }
     }
@@ -38,19 +43,23 @@ impl Clock for SystemClock {
         self.start.elapsed()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the machine's clock")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "SystemClock is the only code that may read the system clock"
+    )]
     fn unix_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the one place that sleeps")]
+    #[expect(clippy::disallowed_methods, reason = "SystemClock is the only code that may call tokio's sleep")]
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         Box::pin(tokio::time::sleep(duration))
     }
 }
 
-/// A clock that a test moves by hand. Starts at zero, with a wall clock of its own.
+/// A test clock that moves only when [`advance`](Self::advance) is called. Its monotonic time starts at zero,
+/// and its wall-clock time at a fixed date.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     state: Mutex<ManualState>,
@@ -60,20 +69,20 @@ pub struct ManualClock {
 struct ManualState {
     now: Duration,
     next_timer: u64,
-    /// Sleepers by the time they wake, then by order of arrival.
+    /// The pending timers, ordered by deadline and then by creation order.
     timers: BTreeMap<(Duration, u64), oneshot::Sender<()>>,
 }
 
-/// The wall clock of a [`ManualClock`] at its start: 2026-01-01.
+/// The initial wall-clock time of a [`ManualClock`], which is 2026-01-01.
 const MANUAL_UNIX_MS: u64 = 1_767_225_600_000;
 
 impl ManualClock {
-    /// A clock at zero.
+    /// Creates a clock whose monotonic time is zero.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
     }
 
-    /// Moves time forwards and wakes every sleeper whose time has come, earliest first.
+    /// Advances the clock and fires every timer that is due, earliest first.
     pub fn advance(&self, by: Duration) {
         let mut state = self.state.lock();
         state.now += by;
@@ -84,7 +93,7 @@ impl ManualClock {
         }
     }
 
-    /// How many sleepers wait.
+    /// Returns the number of pending sleeps.
     pub fn sleepers(&self) -> usize {
         self.state.lock().timers.values().filter(|t| !t.is_closed()).count()
     }
@@ -122,7 +131,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_manual_clock_wakes_only_those_whose_time_has_come() {
+    async fn a_manual_clock_fires_only_timers_that_are_due() {
         let clock = ManualClock::new();
         let soon = clock.sleep(Duration::from_secs(1));
         let mut late = clock.sleep(Duration::from_secs(2));

@@ -1,38 +1,41 @@
-//! The records that the first start of a cluster writes: its name, and what BookKeeper's clients and tools
-//! need. So there is no separate initialisation.
+//! Writes a cluster's initial metadata on its first start: its name, and the records that BookKeeper's
+//! clients and tools need. No separate initialisation step is required.
 
 use crate::layout;
 use crate::metadata::{Expect, MetadataError, SharedMetadata};
 use crate::random::Random;
 use bytes::Bytes;
 
-/// The name of the cluster whose metadata this is.
+/// The metadata key that stores the cluster's name.
 const NAME: &str = "/magnetar/cluster";
 
-/// How ledgers' metadata is laid out: version of this record's format, class of the layout and the layout's own version.
+/// The value of BookKeeper's layout record: the record's format version, the ledger manager class, and the
+/// layout version.
 const LEDGER_LAYOUT: &str = "2\norg.apache.bookkeeper.meta.HierarchicalLedgerManagerFactory:1";
 
-/// Writes the cluster's id and the ledgers' layout where they are missing. Idempotent, and safe to run from several
-/// processes at once. Gives the cluster's id.
+/// Writes the cluster's instance id and the ledger layout if they are missing, and returns the instance id.
+/// Idempotent, and safe to run from several processes at once.
 pub async fn initialize(store: &SharedMetadata, random: &dyn Random) -> Result<String, MetadataError> {
     let id = instance_id(random);
-    let id = written_once(store, layout::INSTANCE_ID, id.into()).await?;
-    written_once(store, layout::LEDGER_LAYOUT, Bytes::from_static(LEDGER_LAYOUT.as_bytes())).await?;
+    let id = get_or_create(store, layout::INSTANCE_ID, id.into()).await?;
+    get_or_create(store, layout::LEDGER_LAYOUT, Bytes::from_static(LEDGER_LAYOUT.as_bytes())).await?;
     text(layout::INSTANCE_ID, id)
 }
 
-/// The name of the cluster whose metadata this is; `None` before its first broker of this version.
+/// Returns the name of the cluster that owns this metadata store, or `None` if no broker has recorded it yet.
 pub async fn name(store: &SharedMetadata) -> Result<Option<String>, MetadataError> {
     store.get(NAME).await?.map(|found| text(NAME, found.bytes)).transpose()
 }
 
-/// Names the cluster unless it has a name, and gives that which it has. Safe to run from several processes at once.
+/// Records `name` as the cluster's name unless it already has one, and returns the stored name. Safe to run
+/// from several processes at once.
 pub async fn name_once(store: &SharedMetadata, name: &str) -> Result<String, MetadataError> {
-    text(NAME, written_once(store, NAME, name.to_owned().into()).await?)
+    text(NAME, get_or_create(store, NAME, name.to_owned().into()).await?)
 }
 
 fn text(key: &str, bytes: Bytes) -> Result<String, MetadataError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| MetadataError::Corrupt(format!("{key} is no text")))
+    String::from_utf8(bytes.to_vec())
+        .map_err(|_| MetadataError::Corrupt(format!("the value of {key} is not valid UTF-8")))
 }
 
 fn instance_id(random: &dyn Random) -> String {
@@ -43,13 +46,13 @@ fn instance_id(random: &dyn Random) -> String {
 }
 
 /// Returns the value of the key, after writing `value` if there was none.
-async fn written_once(store: &SharedMetadata, key: &str, value: Bytes) -> Result<Bytes, MetadataError> {
+async fn get_or_create(store: &SharedMetadata, key: &str, value: Bytes) -> Result<Bytes, MetadataError> {
     if let Some(found) = store.get(key).await? {
         return Ok(found.bytes);
     }
     match store.put(key, value.clone(), Expect::Missing).await {
         Ok(_) => Ok(value),
-        // Another process was faster.
+        // Another process created the key first.
         Err(MetadataError::Conflict { .. }) => {
             let found = store.get(key).await?;
             found.map(|found| found.bytes).ok_or_else(|| MetadataError::NotFound { key: key.to_owned() })
@@ -87,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_others_wrote_is_left_alone() {
+    async fn existing_records_are_not_overwritten() {
         let store: SharedMetadata = Arc::new(MemoryStore::new());
         store.put(layout::INSTANCE_ID, "theirs".into(), Expect::Missing).await.expect("put");
         let theirs =

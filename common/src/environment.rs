@@ -1,4 +1,4 @@
-//! The outside world of a role, in one value.
+//! Bundles a role's access to the network, files, time and randomness in one value.
 
 use crate::clock::{SharedClock, SystemClock};
 use crate::net::{Network, TcpNetwork};
@@ -6,21 +6,23 @@ use crate::random::{OsRandom, SharedRandom};
 use crate::storage::{RealStorage, Storage};
 use std::sync::Arc;
 
-/// Network, files, time and randomness as a role sees them. Cheap to clone; tests swap single parts.
+/// The network, file system, clock and random source that a role uses. It is cheap to clone, and tests
+/// replace individual parts.
 #[derive(Clone)]
 pub struct Environment {
-    /// The network.
+    /// The network for listening and connecting.
     pub network: Arc<dyn Network>,
-    /// The file system.
+    /// The file system for data files.
     pub storage: Arc<dyn Storage>,
-    /// The clock.
+    /// The clock for timeouts and timestamps.
     pub clock: SharedClock,
-    /// Random numbers.
+    /// The source of random numbers.
     pub random: SharedRandom,
 }
 
 impl Environment {
-    /// The real machine: TCP, the file system, the system's clock and random source.
+    /// Returns the production environment: TCP, the real file system, and the system's clock and random
+    /// source.
     pub fn system() -> Self {
         Self {
             network: Arc::new(TcpNetwork),

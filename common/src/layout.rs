@@ -1,76 +1,77 @@
-//! The well-known keys of the metadata store, as Pulsar and BookKeeper lay them out.
+//! Defines the well-known keys of the metadata store, following the layout of Pulsar and BookKeeper.
 
 use crate::bundles::BundleRange;
 use crate::topic_name::{NamespaceName, TopicName, encode};
 use magnetar_proto_bookkeeper::BookieId;
 
-/// Parent of the clusters' records.
+/// Parent key of the cluster records.
 pub const CLUSTERS: &str = "/admin/clusters";
-/// Parent of tenants (and, one level below, of namespaces).
+/// Parent key of the tenant records. Namespace policies are one level further down.
 pub const POLICIES: &str = "/admin/policies";
-/// Parent of partitioned topics' records.
+/// Parent key of the records of partitioned topics.
 pub const PARTITIONED_TOPICS: &str = "/admin/partitioned-topics";
-/// Parent of scalable topics' records.
+/// Parent key of the records of scalable topics.
 pub const SCALABLE_TOPICS: &str = "/magnetar/scalable-topics";
-/// Parent of managed ledgers.
+/// Parent key of the managed ledger records.
 pub const MANAGED_LEDGERS: &str = "/managed-ledgers";
-/// Parent of schema records.
+/// Parent key of the schema records.
 pub const SCHEMAS: &str = "/schemas";
-/// Parent of writable bookies' registrations.
+/// Parent key of the registrations of writable bookies.
 pub const BOOKIES: &str = "/ledgers/available";
-/// Parent of read-only bookies' registrations.
+/// Parent key of the registrations of read-only bookies.
 pub const BOOKIES_READ_ONLY: &str = "/ledgers/available/readonly";
-/// Racks and groups of bookies, as Pulsar's tools write them.
+/// Key of the record that assigns bookies to racks and groups, in the format of Pulsar's tools.
 pub const BOOKIE_RACKS: &str = "/bookies";
-/// Parent of the records by which operators ask bookies to hand over what they hold.
+/// Parent key of operators' requests to drain bookies, which moves their ledgers to other bookies.
 pub const DRAINING: &str = "/magnetar/draining";
-/// Parent of bookies' identities.
+/// Parent key of the bookies' cookies, which record their identities.
 pub const COOKIES: &str = "/ledgers/cookies";
-/// Where ledger ids below 2^31 come from.
+/// Key of the counter that generates ledger ids below 2^31.
 pub const LEDGER_IDS: &str = "/ledgers/idgen";
-/// Parent of the counters of longer ledger ids. Once it is there, all ids come from there.
+/// Parent key of the counters that generate 64-bit ledger ids. Once it exists, all new ledger ids come from
+/// these counters.
 pub const LEDGER_IDS_LONG: &str = "/ledgers/idgen-long";
-/// The cluster's identity, written once.
+/// Key of the cluster's instance id, which is written once.
 pub const INSTANCE_ID: &str = "/ledgers/INSTANCEID";
-/// How ledgers are laid out, for BookKeeper's tools.
+/// Key of the record that describes the ledger metadata layout to BookKeeper's tools.
 pub const LEDGER_LAYOUT: &str = "/ledgers/LAYOUT";
 
-/// Parent of the records of namespaces' bundles.
+/// Parent key of the namespaces' local policies, which hold their bundles.
 pub const LOCAL_POLICIES: &str = "/admin/local-policies";
-/// Settings of brokers that operators have changed: one JSON object.
+/// Key of the broker settings that operators have changed at runtime, stored as one JSON object.
 pub const DYNAMIC_CONFIGURATION: &str = "/admin/configuration";
-/// Parent of resource groups.
+/// Parent key of the resource groups.
 pub const RESOURCE_GROUPS: &str = "/admin/resourcegroups";
-/// Parent of the loads that operators expect of bundles.
+/// Parent key of the resource quotas, which state the expected load of bundles.
 pub const RESOURCE_QUOTAS: &str = "/loadbalance/resource-quota";
-/// Parent of bundles' owners.
+/// Parent key of the bundle ownership records.
 pub const BUNDLE_OWNERS: &str = "/namespace";
-/// Parent of brokers' registrations.
+/// Parent key of the broker registrations.
 pub const BROKERS: &str = "/loadbalance/brokers";
-/// The broker that assigns bundles: ephemeral.
+/// Ephemeral key of the leader broker, which assigns bundles.
 pub const LEADER_BROKER: &str = "/loadbalance/leader";
 
-/// A cluster's record.
+/// Returns the key of a cluster's record.
 pub fn cluster(name: &str) -> String {
     format!("{CLUSTERS}/{name}")
 }
 
-/// A cluster's isolation policies.
+/// Returns the key of a cluster's namespace isolation policies.
 pub fn isolation_policies(cluster: &str) -> String {
     format!("{CLUSTERS}/{cluster}/namespaceIsolationPolicies")
 }
 
-/// Parent of a cluster's failure domains.
+/// Returns the parent key of a cluster's failure domains.
 pub fn failure_domains(cluster: &str) -> String {
     format!("{CLUSTERS}/{cluster}/failureDomain")
 }
 
-/// A resource group.
+/// Returns the key of a resource group.
 pub fn resource_group(name: &str) -> String {
     format!("{RESOURCE_GROUPS}/{name}")
 }
 
-/// The load that an operator expects of a bundle, or (`None`) of any.
+/// Returns the key of a bundle's resource quota, or of the default quota if `bundle` is `None`.
 pub fn resource_quota(bundle: Option<(&NamespaceName, BundleRange)>) -> String {
     match bundle {
         Some((namespace, range)) => format!("{RESOURCE_QUOTAS}/{namespace}/{range}"),
@@ -78,96 +79,96 @@ pub fn resource_quota(bundle: Option<(&NamespaceName, BundleRange)>) -> String {
     }
 }
 
-/// A tenant's record.
+/// Returns the key of a tenant's record.
 pub fn tenant(name: &str) -> String {
     format!("{POLICIES}/{name}")
 }
 
-/// A namespace's policies.
+/// Returns the key of a namespace's policies.
 pub fn namespace(name: &NamespaceName) -> String {
     format!("{POLICIES}/{name}")
 }
 
-/// A namespace's bundles.
+/// Returns the key of a namespace's local policies, which hold its bundles.
 pub fn local_policies(name: &NamespaceName) -> String {
     format!("{LOCAL_POLICIES}/{name}")
 }
 
-/// Parent of a namespace's partitioned topics.
+/// Returns the parent key of a namespace's partitioned topics.
 pub fn partitioned_topics(name: &NamespaceName, domain: &str) -> String {
     format!("{PARTITIONED_TOPICS}/{name}/{domain}")
 }
 
-/// A partitioned topic's record; `topic` is the topic without a partition suffix.
+/// Returns the key of a partitioned topic's record. `topic` must have no partition suffix.
 pub fn partitioned_topic(topic: &TopicName) -> String {
     let parent = partitioned_topics(topic.namespace(), topic.scheme());
     format!("{parent}/{}", encode(topic.local()))
 }
 
-/// Parent of the managed ledgers of a namespace's regular topics.
+/// Returns the parent key of the managed ledgers of a namespace's `persistent://` topics.
 pub fn managed_ledgers(name: &NamespaceName) -> String {
     managed_ledgers_of(name, "persistent")
 }
 
-/// The schemes of what has a managed ledger.
+/// The topic name schemes whose topics have a managed ledger.
 pub const STORED_SCHEMES: [&str; 2] = ["persistent", "segment"];
 
-/// Parent of a namespace's managed ledgers of one of these.
+/// Returns the parent key of a namespace's managed ledgers for one of the [`STORED_SCHEMES`].
 pub fn managed_ledgers_of(name: &NamespaceName, scheme: &str) -> String {
     format!("{MANAGED_LEDGERS}/{name}/{scheme}")
 }
 
-/// Parent of a namespace's scalable topics.
+/// Returns the parent key of a namespace's scalable topics.
 pub fn scalable_topics(name: &NamespaceName) -> String {
     format!("{SCALABLE_TOPICS}/{name}")
 }
 
-/// The record of the scalable topic that a name is of.
+/// Returns the key of the record of the scalable topic that `topic` names or belongs to.
 pub fn scalable_topic(topic: &TopicName) -> String {
     format!("{}/{}", scalable_topics(topic.namespace()), encode(topic.whole().local()))
 }
 
-/// A managed ledger's record.
+/// Returns the key of a managed ledger's record.
 pub fn managed_ledger(managed_ledger_name: &str) -> String {
     format!("{MANAGED_LEDGERS}/{managed_ledger_name}")
 }
 
-/// A cursor's record.
+/// Returns the key of a cursor's record.
 pub fn cursor(managed_ledger_name: &str, cursor: &str) -> String {
     format!("{MANAGED_LEDGERS}/{managed_ledger_name}/{}", encode(cursor))
 }
 
-/// Ownership of a bundle: ephemeral.
+/// Returns the ephemeral key that records the owner of a bundle.
 pub fn bundle_owner(name: &NamespaceName, range: BundleRange) -> String {
     format!("{BUNDLE_OWNERS}/{name}/{range}")
 }
 
-/// A broker's registration: ephemeral. Its id is the `host:port` of its HTTP port.
+/// Returns the ephemeral key of a broker's registration. `id` is the `host:port` of the broker's HTTP port.
 pub fn broker(id: &str) -> String {
     format!("{BROKERS}/{id}")
 }
 
-/// A writable bookie's registration: ephemeral.
+/// Returns the ephemeral key of a writable bookie's registration.
 pub fn bookie(id: &BookieId) -> String {
     format!("{BOOKIES}/{id}")
 }
 
-/// A read-only bookie's registration: ephemeral.
+/// Returns the ephemeral key of a read-only bookie's registration.
 pub fn bookie_read_only(id: &BookieId) -> String {
     format!("{BOOKIES_READ_ONLY}/{id}")
 }
 
-/// The counter of the ledger ids whose upper 32 bits are `high`.
+/// Returns the key of the counter for the ledger ids whose upper 32 bits are `high`.
 pub fn long_ledger_ids(high: u64) -> String {
     format!("{LEDGER_IDS_LONG}/HOB-{high:010}")
 }
 
-/// A bookie's identity.
+/// Returns the key of a bookie's cookie, which records its identity.
 pub fn cookie(id: &BookieId) -> String {
     format!("{COOKIES}/{id}")
 }
 
-/// An operator's wish that a bookie hand over what it holds.
+/// Returns the key of an operator's request to drain a bookie.
 pub fn draining(id: &BookieId) -> String {
     format!("{DRAINING}/{id}")
 }

@@ -1,6 +1,8 @@
-//! Shared by all roles: the metadata store, names, and clock, randomness, network and files behind traits.
+//! Provides what all roles share: the metadata store, names, and traits for the clock, randomness, the
+//! network and files.
 //!
-//! Called by the bookie, the ledger client, the broker and the binary. No protocol logic, no policy.
+//! The bookie, the ledger client, the broker and the binary use this crate. It contains no protocol logic and
+//! no policy.
 #![warn(missing_docs)]
 
 pub mod address;

@@ -1,30 +1,33 @@
-//! The memory that this process may use, and sizes that fit into it.
+//! Detects the process's memory limit, and scales default sizes to fit it.
 //!
-//! Every default size of a buffer or a cache goes through [`fitting`], so that all of them together fit into a small container.
+//! Every default buffer and cache size goes through [`fitting`], so that all of them together fit into a
+//! small container.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// With at least this much memory the defaults apply unchanged. The defaults of a standalone take less than
-/// half of it; the rest is for topics, connections and the kernel.
+/// Memory limit from which the default sizes apply unscaled. A standalone server's defaults use less than
+/// half of it, which leaves the rest for topics, connections and the kernel.
 pub const COMFORTABLE_BYTES: u64 = 2 << 30;
 
-static GIVEN: OnceLock<u64> = OnceLock::new();
+static CONFIGURED_LIMIT: OnceLock<u64> = OnceLock::new();
 
-/// Gives the process less than its surroundings do. The first call counts, for what is sized after it.
+/// Sets a memory limit below the detected one. Only the first call has an effect, and only on sizes that are
+/// computed afterwards.
 pub fn set_limit(bytes: u64) {
-    let _ = GIVEN.set(bytes);
+    let _ = CONFIGURED_LIMIT.set(bytes);
 }
 
-/// What the process was given, or the memory of its control group, of one around it, or of the machine, whichever is least.
+/// Returns the memory limit in bytes. It is the minimum of the configured limit, the limits of the process's
+/// cgroup and its ancestors, and the machine's memory.
 pub fn limit() -> u64 {
     static LIMIT: OnceLock<u64> = OnceLock::new();
-    let seen = *LIMIT.get_or_init(|| limit_seen_from(Path::new("/")).unwrap_or(u64::MAX));
-    GIVEN.get().map_or(seen, |given| seen.min(*given))
+    let seen = *LIMIT.get_or_init(|| detect_limit(Path::new("/")).unwrap_or(u64::MAX));
+    CONFIGURED_LIMIT.get().map_or(seen, |configured| seen.min(*configured))
 }
 
-/// `bytes`, or less in the proportion in which there is less memory than [`COMFORTABLE_BYTES`].
+/// Returns `bytes`, scaled down proportionally if the memory limit is below [`COMFORTABLE_BYTES`].
 pub fn fitting(bytes: usize) -> usize {
     proportion(bytes, limit())
 }
@@ -34,8 +37,8 @@ fn proportion(bytes: usize, limit: u64) -> usize {
     usize::try_from(part).unwrap_or(bytes)
 }
 
-/// The least of what can be read under `root`.
-fn limit_seen_from(root: &Path) -> Option<u64> {
+/// Returns the lowest of the machine's memory and the cgroup limits, read from `proc` and `sys` under `root`.
+fn detect_limit(root: &Path) -> Option<u64> {
     let machine = fs::read_to_string(root.join("proc/meminfo")).ok();
     let machine = machine.as_deref().and_then(|text| {
         let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.trim().strip_suffix(" kB")?;
@@ -46,8 +49,8 @@ fn limit_seen_from(root: &Path) -> Option<u64> {
     limits.chain(machine).min()
 }
 
-/// The limits of one control group, `NUMBER:CONTROLLERS:/PATH`, and of its parents. Within a container the
-/// path may be the one outside: then only some of its parents exist.
+/// Returns the memory limits of a cgroup, given as `NUMBER:CONTROLLERS:/PATH`, and of its ancestors. In a
+/// container the path may be the host's, in which case only some of the ancestors exist.
 fn limits_of(root: &Path, group: &str) -> Vec<u64> {
     let mut fields = group.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { return Vec::new() };
@@ -77,25 +80,26 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
             fs::write(path, text).expect("a file");
         };
-        assert_eq!(limit_seen_from(root.path()), None);
+        assert_eq!(detect_limit(root.path()), None);
         write("proc/meminfo", "MemTotal:        4194304 kB\nMemFree:  1 kB\n");
-        assert_eq!(limit_seen_from(root.path()), Some(4 << 30));
+        assert_eq!(detect_limit(root.path()), Some(4 << 30));
 
         write("proc/self/cgroup", "0::/pod/container\n");
         write("sys/fs/cgroup/pod/container/memory.max", "max\n");
-        assert_eq!(limit_seen_from(root.path()), Some(4 << 30));
+        assert_eq!(detect_limit(root.path()), Some(4 << 30));
         write("sys/fs/cgroup/pod/memory.max", "1073741824\n");
-        assert_eq!(limit_seen_from(root.path()), Some(1 << 30));
+        assert_eq!(detect_limit(root.path()), Some(1 << 30));
         write("sys/fs/cgroup/pod/container/memory.high", "805306368\n");
         write("sys/fs/cgroup/pod/memory.high", "max\n");
-        assert_eq!(limit_seen_from(root.path()), Some(768 << 20));
+        assert_eq!(detect_limit(root.path()), Some(768 << 20));
         write("sys/fs/cgroup/pod/memory.high", "671088640\n");
-        assert_eq!(limit_seen_from(root.path()), Some(640 << 20));
+        assert_eq!(detect_limit(root.path()), Some(640 << 20));
 
-        // The older hierarchy, from within a container: the path is the host's, and the limit stands at the top.
+        // This is cgroup v1 as seen from a container. The path is the host's, and the limit is at the root of
+        // the hierarchy.
         write("proc/self/cgroup", "4:memory:/docker/4711\n2:cpu,cpuacct:/\n");
         write("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n");
-        assert_eq!(limit_seen_from(root.path()), Some(512 << 20));
+        assert_eq!(detect_limit(root.path()), Some(512 << 20));
     }
 
     #[test]

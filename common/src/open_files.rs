@@ -1,8 +1,9 @@
-//! The limit of open files (sockets included), and which connections are refused when it is nearly reached.
+//! Manages the limit of open files, including sockets, and rejects connections when the limit is nearly
+//! reached.
 //!
-//! The kernel gives each new file the lowest free number. So a connection with a number at or above a bound
-//! is closed at once, which keeps the numbers above for files and for more important connections. Nothing has
-//! to be counted. The bounds for a limit of 1,024:
+//! The kernel assigns each new file the lowest free descriptor number. A connection whose descriptor is at or
+//! above a bound is closed at once, which reserves the higher numbers for files and more important
+//! connections without counting anything. These are the bounds for a limit of 1,024:
 //!
 //! ```text
 //! 0 ............. 768 ........ 832 ........ 896 ........ 1024
@@ -18,25 +19,27 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What to do about a low limit, for messages.
-pub const ADVICE: &str = "allow the process more open files: LimitNOFILE= of its systemd unit, `docker run --ulimit nofile=`, or `ulimit -n`";
+/// Advice on how to raise the limit of open files, for use in log and error messages.
+pub const ADVICE: &str = "raise the limit of open files with LimitNOFILE= in the systemd unit, `docker run --ulimit nofile=`, \
+     or `ulimit -n`";
 
-/// Time between two log lines about refused connections.
-const TELL_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between two log lines about rejected connections.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Who connects to a listener, the first to be refused first.
+/// The class of peers that a listener serves. When file descriptors run low, the classes are rejected in the
+/// order listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peers {
-    /// Producers and consumers: as many as users start.
+    /// Producers and consumers, whose number only the users control.
     Clients,
-    /// HTTP and control: needed to see why a process is full.
+    /// HTTP and control connections, which operators need to diagnose an overloaded process.
     Operators,
-    /// Writers of entries: brokers and other bookies.
+    /// Brokers and other bookies that write entries to a bookie.
     Bookies,
 }
 
 impl Peers {
-    /// Numbers of open files that these may take, in sixteenths of the limit.
+    /// Returns the share of the descriptor limit that this class may use, in sixteenths.
     const fn sixteenths(self) -> usize {
         match self {
             Peers::Clients => 12,
@@ -45,7 +48,7 @@ impl Peers {
         }
     }
 
-    /// Whether a connection of these, just accepted, may stay. Costs a system call.
+    /// Returns whether a newly accepted connection of this class may stay open. Makes one system call.
     pub fn admit(self, connection: &impl AsFd) -> bool {
         let number = usize::try_from(connection.as_fd().as_raw_fd()).unwrap_or(usize::MAX);
         self.may_have(number, limit())
@@ -55,29 +58,29 @@ impl Peers {
         number < self.most(limit)
     }
 
-    /// The connections there may be under a limit, if nothing else were open.
+    /// Returns the maximum number of connections of this class under `limit`, if no other file were open.
     pub fn most(self, limit: usize) -> usize {
         limit / 16 * self.sixteenths()
     }
 }
 
-/// Files that this process may have open now.
+/// Returns the process's current soft limit of open files.
 pub fn limit() -> usize {
     as_count(getrlimit(Resource::Nofile).current)
 }
 
-/// Descriptors that all stores of the process may keep open to read faster: half of what connections may not
-/// take, and at least 8.
+/// Returns how many descriptors all stores of the process may cache for reading. This is half of the share
+/// that is reserved from connections, and at least 8.
 pub fn kept_for_reading() -> usize {
     (limit() / 16).max(8)
 }
 
-/// Raises the soft limit to the hard one, and returns the limit that holds now. The usual 1,024 are for
-/// programs that use `select`, which this one does not.
+/// Raises the soft limit of open files to the hard limit, and returns the resulting limit. The usual soft
+/// limit of 1,024 protects programs that use `select`, which Magnetar does not.
 pub fn raise_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if as_count(current) < as_count(maximum) {
-        // If that is refused, the old limit holds.
+        // If the call fails, the old limit stays in effect.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     }
     limit()
@@ -87,16 +90,20 @@ fn as_count(limit: Option<u64>) -> usize {
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// Counts refused connections, for one log line now and then.
+/// A counter of rejected connections that rate-limits the log lines about them.
 #[derive(Debug, Default)]
-pub struct Refusals(Mutex<(Option<Duration>, u64)>);
+pub struct RejectionCounter(Mutex<(Option<Duration>, u64)>);
 
-impl Refusals {
-    /// Counts one more. `Some` when a line is due: how many there were since the last one.
+/// The released name of [`RejectionCounter`].
+pub use RejectionCounter as Refusals;
+
+impl RejectionCounter {
+    /// Counts a rejected connection. If a log line is due, returns the number of rejections since the
+    /// previous line.
     pub fn count(&self, now: Duration) -> Option<u64> {
         let mut state = self.0.lock();
         state.1 += 1;
-        if state.0.is_some_and(|told| now < told + TELL_EVERY) {
+        if state.0.is_some_and(|logged| now < logged + LOG_INTERVAL) {
             return None;
         }
         state.0 = Some(now);
@@ -109,13 +116,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_peer_leaves_room_for_those_that_matter_more() {
+    fn each_peer_class_reserves_descriptors_for_more_important_ones() {
         for limit in [64, 1024, 20_000, 1 << 30] {
             let [clients, operators, bookies] =
                 [Peers::Clients, Peers::Operators, Peers::Bookies].map(|peers| peers.most(limit));
             assert!(clients < operators && operators < bookies && bookies < limit, "{limit}");
             assert!(Peers::Clients.may_have(clients - 1, limit) && !Peers::Clients.may_have(clients, limit));
-            assert!(Peers::Operators.may_have(clients, limit), "health is answered when clients took all");
+            assert!(
+                Peers::Operators.may_have(clients, limit),
+                "health checks are accepted when clients have used up their share"
+            );
         }
         assert!(Peers::Clients.may_have(70_000, usize::MAX), "no limit at all");
     }
@@ -130,9 +140,9 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_told_at_once_and_then_together_once_a_minute() {
-        let refusals = Refusals::default();
-        let at = |second| refusals.count(Duration::from_secs(second));
+    fn rejections_are_logged_at_once_and_then_once_a_minute() {
+        let rejections = RejectionCounter::default();
+        let at = |second| rejections.count(Duration::from_secs(second));
         assert_eq!([at(5), at(6), at(64)], [Some(1), None, None]);
         assert_eq!([at(65), at(66), at(200)], [Some(3), None, Some(2)]);
     }

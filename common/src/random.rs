@@ -1,4 +1,4 @@
-//! Random numbers behind a trait, so that a test can repeat a run by its seed.
+//! Abstracts random numbers behind a trait, so that a test can repeat a run from its seed.
 
 use parking_lot::Mutex;
 use rand::rngs::{StdRng, SysRng};
@@ -10,18 +10,18 @@ pub type SharedRandom = Arc<dyn Random>;
 
 /// A source of uniformly distributed bits.
 pub trait Random: Send + Sync + 'static {
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     fn next_u64(&self) -> u64;
 }
 
 impl dyn Random {
-    /// A number below `bound`, nearly uniform; 0 when `bound` is 0.
+    /// Returns a nearly uniform number below `bound`, or 0 if `bound` is 0.
     pub fn below(&self, bound: u64) -> u64 {
         let product = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(product >> 64).unwrap_or(0)
     }
 
-    /// `length` lower-case letters and digits.
+    /// Returns a random string of `length` lower-case letters and digits.
     pub fn alphanumeric(&self, length: usize) -> String {
         const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
         (0..length).map(|_| char::from(ALPHABET[usize::try_from(self.below(36)).unwrap_or(0)])).collect()
@@ -36,7 +36,7 @@ impl dyn Random {
     }
 }
 
-/// The operating system's source.
+/// The operating system's random source.
 #[derive(Debug, Default)]
 pub struct OsRandom;
 
@@ -51,7 +51,7 @@ impl Random for OsRandom {
 pub struct SeededRandom(Mutex<StdRng>);
 
 impl SeededRandom {
-    /// A source that starts from `seed`.
+    /// Creates a random source from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(StdRng::seed_from_u64(seed)))
     }

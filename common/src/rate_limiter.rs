@@ -1,17 +1,17 @@
-//! Holds work to a rate. Sans-IO: callers pass the time and do the waiting.
+//! Limits work to a rate. The module does no IO: callers pass in the time and do the waiting.
 //!
-//! Used for throttled topics, re-replication, compaction and scrubbing.
+//! It throttles topics, re-replication, compaction and scrubbing.
 
 use std::time::Duration;
 
-/// A limit on units (messages, bytes) in a period, with a burst after a pause.
+/// A limit on units, such as messages or bytes, per period. It allows a burst after an idle time.
 ///
-/// It knows one moment: until when the work done so far is paid for. That may lie ahead of now by the burst; beyond it,
-/// nothing more should begin before time has caught up. Work may exceed what is [left](Self::left): the excess delays what
-/// follows.
+/// The limiter stores one point in time, at which the work done so far would finish at the allowed rate. That
+/// time may be up to `burst` in the future; beyond that, the caller should wait. Work may exceed what is
+/// [left](Self::left), in which case the excess delays later work.
 #[derive(Clone, Copy, Debug)]
 pub struct RateLimiter {
-    /// 0: no limit.
+    /// Units allowed per period, or 0 for no limit.
     limit: u64,
     period: Duration,
     burst: Duration,
@@ -19,30 +19,33 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// `limit` units in each `period`, 0 for no limit. A pause saves up `burst` of time, not more.
+    /// Creates a limiter for `limit` units per `period`, where 0 means no limit. Idle time accumulates credit
+    /// for at most `burst`.
     pub fn new(limit: u64, period: Duration, burst: Duration) -> Self {
         Self { limit, period, burst, paid_until: Duration::ZERO }
     }
 
-    /// Units that may begin now.
+    /// Returns the number of units that may start now without throttling.
     pub fn left(&self, now: Duration) -> u64 {
-        let room = (now + self.burst).saturating_sub(self.paid_until.max(now));
-        let left = room.as_nanos() * u128::from(self.limit) / self.period.as_nanos();
+        let credit = (now + self.burst).saturating_sub(self.paid_until.max(now));
+        let left = credit.as_nanos() * u128::from(self.limit) / self.period.as_nanos();
         if self.limit == 0 { u64::MAX } else { u64::try_from(left).unwrap_or(u64::MAX) }
     }
 
-    /// Counts work, done or about to be. Returns how long to wait before the next.
+    /// Records `amount` units of work, done or about to start. Returns how long the caller should wait before
+    /// more work.
     pub fn spend(&mut self, amount: u64, now: Duration) -> Duration {
         self.paid_until = self.paid_until.max(now) + self.cost(amount);
         self.paid_until.saturating_sub(now + self.burst)
     }
 
-    /// When as much may begin as the rate gives in `step`, and one unit at least.
+    /// Returns the time at which the units that the rate allows in `step`, and at least one unit, become
+    /// available.
     pub fn opens_at(&self, step: Duration) -> Duration {
         (self.paid_until + self.cost(1).max(step) + Duration::from_nanos(1)).saturating_sub(self.burst)
     }
 
-    /// Changes the limit. What was spent beyond now still counts, at the new rate.
+    /// Changes the limit. Work that is not paid for yet is carried over and paid off at the new rate.
     pub fn set_limit(&mut self, limit: u64, now: Duration) {
         let ahead = self.paid_until.saturating_sub(now).as_secs_f64() * self.limit as f64 / limit as f64;
         self.paid_until = now + Duration::try_from_secs_f64(ahead).unwrap_or_default();

@@ -1,50 +1,51 @@
-//! Shutting down: a signal to stop, and a gate that waits until all work has ended.
+//! Provides shutdown primitives: a stop signal, and a gate that waits until all work has finished.
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// A signal that is given once and seen by every listener, also by those that listen later. Clones share it.
+/// A one-shot signal that every waiter sees, including waiters that start later. Clones share the same
+/// signal.
 #[derive(Clone, Debug, Default)]
 pub struct Signal {
     token: CancellationToken,
 }
 
 impl Signal {
-    /// A signal not given yet.
+    /// Creates a signal that has not been triggered.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Gives the signal. Idempotent.
+    /// Triggers the signal. Idempotent.
     pub fn give(&self) {
         self.token.cancel();
     }
 
-    /// Whether it has been given.
+    /// Returns whether the signal has been triggered.
     pub fn is_given(&self) -> bool {
         self.token.is_cancelled()
     }
 
-    /// Resolves once it has been given. Cancel-safe.
+    /// Resolves once the signal has been triggered. Cancel-safe.
     pub async fn given(&self) {
         self.token.cancelled().await;
     }
 }
 
-/// Sends this process SIGTERM.
+/// Sends SIGTERM to this process.
 pub fn end_this_process() -> std::io::Result<()> {
     use rustix::process::{Signal, getpid, kill_process};
     Ok(kill_process(getpid(), Signal::TERM)?)
 }
 
-/// Counts work under way. Clones share the count.
+/// A counter of work in progress that shutdown can wait on. Clones share the count.
 #[derive(Clone, Debug)]
 pub struct Gate {
     tracker: TaskTracker,
 }
 
-/// One piece of work, until dropped.
+/// A guard that counts as work in progress in a [`Gate`] until it is dropped.
 #[derive(Debug)]
 pub struct GateGuard {
     _token: TaskTrackerToken,
@@ -60,24 +61,24 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// A gate without work under way.
+    /// Creates a gate with no work in progress.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Counts work until the guard is dropped.
+    /// Registers work in progress until the returned guard is dropped.
     pub fn enter(&self) -> GateGuard {
         GateGuard { _token: self.tracker.token() }
     }
 
-    /// Guards alive.
+    /// Returns the number of guards that have not been dropped.
     pub fn inside(&self) -> usize {
         self.tracker.len()
     }
 
     /// Resolves once all guards are dropped. Cancel-safe.
     pub async fn empty(&self) {
-        // New work may have entered between the wake-up and this task's turn.
+        // New work may have entered between the wake-up and the time this task runs.
         loop {
             self.tracker.wait().await;
             if self.tracker.is_empty() {

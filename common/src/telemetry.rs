@@ -1,7 +1,7 @@
-//! Logging to standard error, one line an event, filtered by `RUST_LOG` (default `info`).
+//! Logs to standard error, one line per event, filtered by `RUST_LOG` (default `info`).
 //!
-//! Lines go through a queue: a standard error that is not read loses lines and never holds up the process.
-//! Repeated lines of one place in the code are counted instead (see [`repeats`]).
+//! Lines pass through a bounded queue. If standard error is not read, lines are dropped and the process never
+//! blocks. Lines that one call site repeats too often are counted instead of written (see [`repeats`]).
 
 mod queue;
 mod repeats;
@@ -20,21 +20,23 @@ use self::queue::Queue;
 use self::repeats::Repeats;
 use crate::clock::SystemClock;
 
-/// The target of the lines that tell who changed what. They are not held back as repetitions.
+/// The log target for audit lines, which record who changed what. Audit lines are never suppressed as
+/// repeats.
 pub const AUDIT: &str = "audit";
 
-/// How long the end of a process waits for its last lines to be taken.
-const LAST_LINES_PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout for flushing the queued log lines when the process exits.
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a thread that panics waits for its report to be taken: the process may end right after.
-const PANIC_PATIENCE: Duration = Duration::from_millis(100);
+/// Timeout for flushing a panic report. The panicking thread waits, because the process may exit right
+/// afterwards.
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 static LOG: OnceLock<(Arc<Queue>, Arc<Repeats>)> = OnceLock::new();
 
-/// Warnings from before [`init`].
-static EARLY: Mutex<Vec<String>> = Mutex::new(Vec::new());
+/// Warnings that were raised before [`init`] and have not been logged yet.
+static EARLY_WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Starts logging for the process. Later calls change nothing.
+/// Initialises logging for the process. Later calls have no effect.
 pub fn init() {
     let queue = Arc::new(Queue::default());
     let repeats = Arc::new(Repeats::new(Arc::new(SystemClock::default())));
@@ -46,21 +48,25 @@ pub fn init() {
     }
     let writing = std::thread::Builder::new().name("log".into());
     if let Err(error) = writing.spawn(move || queue.write_to(&mut std::io::stderr(), &repeats)) {
-        let _ = writeln!(std::io::stderr(), "magnetar: nothing is logged: no thread for it: {error}");
+        let _ = writeln!(
+            std::io::stderr(),
+            "magnetar: logging is disabled because the log thread could not be started: {error}"
+        );
     }
     std::panic::set_hook(Box::new(report_panic));
-    for warning in std::mem::take(&mut *EARLY.lock()) {
+    for warning in std::mem::take(&mut *EARLY_WARNINGS.lock()) {
         tracing::warn!("{warning}");
     }
 }
 
-/// A warning from before [`init`], which logs it. A process that never logs keeps it to itself.
+/// Stores a warning until [`init`] logs it. The warning is discarded if the process never initialises
+/// logging.
 pub fn warn_early(text: String) {
-    EARLY.lock().push(text);
+    EARLY_WARNINGS.lock().push(text);
 }
 
-/// Writes a line to standard error as it is, behind the log lines before it. Never dropped. For the last
-/// words of a process: follow with [`flush`].
+/// Writes a line to standard error unformatted, after the queued log lines. The line is kept even while log
+/// lines are being dropped. If the process is about to exit, call [`flush`] afterwards.
 pub fn say(line: &str) {
     match LOG.get() {
         Some((queue, _)) => queue.push_always(line),
@@ -69,15 +75,15 @@ pub fn say(line: &str) {
     }
 }
 
-/// Waits until every line has been written, for a second at most.
+/// Waits up to one second for all queued lines to be written.
 pub fn flush() {
     if let Some((queue, repeats)) = LOG.get() {
-        repeats.tell_all();
-        queue.flush(LAST_LINES_PATIENCE);
+        repeats.report_all_suppressed();
+        queue.flush(EXIT_FLUSH_TIMEOUT);
     }
 }
 
-/// What the standard library's own hook writes, through the queue.
+/// Reports a panic in the format of the standard library's hook, but through the log queue.
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let mut report = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
@@ -87,6 +93,6 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     }
     say(&report);
     if let Some((queue, _)) = LOG.get() {
-        queue.flush(PANIC_PATIENCE);
+        queue.flush(PANIC_FLUSH_TIMEOUT);
     }
 }

@@ -1,20 +1,22 @@
-//! Text for people: sizes, ages, bytes, and the name that was probably meant.
+//! Formats sizes, ages and bytes for people, and suggests corrections for mistyped names.
 
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Longer names are not compared: the work grows with the product of their lengths.
+/// Maximum length of a name for which edit distances are computed. The cost grows with the product of the two
+/// lengths.
 const COMPARED_BYTES_MAX: usize = 128;
 
-/// Up to three of `known` that `typed` may be a slip for, or a part of; the nearest first.
+/// Returns up to three names from `known` of which `typed` may be a misspelling or a substring, closest
+/// first.
 pub fn similar<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let slips_max = (typed.len() / 3).clamp(1, 3);
+    let typos_max = (typed.len() / 3).clamp(1, 3);
     let lower = typed.to_lowercase();
     let distance = |name: &'a str| {
-        let is_close = name.len().abs_diff(typed.len()) <= slips_max && typed.len() <= COMPARED_BYTES_MAX;
-        let slips = is_close.then(|| strsim::osa_distance(&lower, &name.to_lowercase()));
-        let part = (typed.len() >= 3 && name.contains(typed)).then_some(slips_max + 1);
-        Some((slips.filter(|slips| *slips <= slips_max).or(part)?, name))
+        let is_close = name.len().abs_diff(typed.len()) <= typos_max && typed.len() <= COMPARED_BYTES_MAX;
+        let typos = is_close.then(|| strsim::osa_distance(&lower, &name.to_lowercase()));
+        let part = (typed.len() >= 3 && name.contains(typed)).then_some(typos_max + 1);
+        Some((typos.filter(|typos| *typos <= typos_max).or(part)?, name))
     };
     let mut found: Vec<_> = known.into_iter().filter(|name| *name != typed).filter_map(distance).collect();
     found.sort_by_key(|(distance, _)| *distance);
@@ -22,13 +24,13 @@ pub fn similar<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Vec
     found.into_iter().take(3).map(|(_, name)| name).collect()
 }
 
-/// "did you mean 'a' or 'b'?", if there are [`similar`] names.
+/// Returns a suggestion such as "did you mean 'a' or 'b'?" if there are [`similar`] names.
 pub fn did_you_mean<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Option<String> {
     let names = similar(typed, known);
     (!names.is_empty()).then(|| format!("did you mean '{}'?", names.join("' or '")))
 }
 
-/// `512 B`, `1.5 MiB`.
+/// Formats a byte count with a binary unit, such as `512 B` or `1.5 MiB`.
 pub fn size(bytes: u64) -> String {
     match bytes.checked_ilog(1024).unwrap_or(0) {
         0 => format!("{bytes} B"),
@@ -39,14 +41,14 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// `90 s`, `5 min`, `3 d`: in the largest unit of which there are two.
+/// Formats a duration in the largest unit that fits at least twice, such as `90 s`, `5 min` or `3 d`.
 pub fn age(seconds: u64) -> String {
     let units = [(86_400, "d"), (3_600, "h"), (60, "min")];
     let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
     format!("{} {unit}", seconds / length)
 }
 
-/// `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub fn count(number: u64) -> String {
     match number {
         ..1000 => number.to_string(),
@@ -54,7 +56,7 @@ pub fn count(number: u64) -> String {
     }
 }
 
-/// Control characters as escapes, so that a user's text neither steers a terminal nor breaks a line.
+/// Escapes control characters, so that user-supplied text can neither control a terminal nor break a line.
 pub fn printable(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -86,12 +88,14 @@ pub fn for_terminal(bytes: &[u8]) -> String {
     text
 }
 
-/// Includes Unicode's line separators, and the characters that change the direction of text.
+/// Returns whether a character can affect a terminal. This includes Unicode's line separators and the
+/// characters that change the text direction.
 fn is_terminal_control(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Decodes a text file and drops its byte order mark. Accepts UTF-8, and UTF-16 with a mark, which Windows PowerShell writes.
+/// Decodes a text file and drops its byte order mark. Accepts UTF-8, and UTF-16 with a byte order mark, which
+/// Windows PowerShell writes.
 pub fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, []) = bytes.as_chunks() else { return None };
@@ -104,14 +108,14 @@ pub fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Two small digits a byte.
+/// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
     bytes.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
     text
 }
 
-/// The reverse of [`hex`]. White space does not count.
+/// Decodes hexadecimal text, ignoring whitespace. Returns `None` if the text is malformed.
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let mut digits = text.chars().filter(|letter| !letter.is_whitespace()).map(|letter| letter.to_digit(16));
     let mut bytes = Vec::with_capacity(text.len() / 2);
@@ -126,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_come_before_longer_names_and_strangers_not_at_all() {
+    fn typos_rank_before_longer_names_and_unrelated_names_are_omitted() {
         let known = ["orders-eu", "payments", "Orders", "orders", "ordres"];
         assert_eq!(similar("orders", known), ["Orders", "ordres", "orders-eu"]);
         assert_eq!(did_you_mean("zebra", known), None);
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_of_terminals_and_odd_digits_do_not_pass() {
+    fn terminal_escapes_and_odd_length_hex_are_not_passed_through() {
         assert_eq!(printable("é\n\u{1b}[2J"), r"é\n\u{1b}[2J");
         assert_eq!(["00 fF", "0", "0g"].map(from_hex), [Some(vec![0, 255]), None, None]);
     }

@@ -1,13 +1,15 @@
-//! Names of tenants, namespaces and topics.
+//! Parses and validates the names of tenants, namespaces and topics.
 //!
-//! A full name is `persistent://tenant/namespace/local`; `local` alone means `persistent://public/default/local`, and
-//! `tenant/namespace/local` a persistent topic. `…-partition-N` is partition N of the topic without that suffix. A local
-//! name may contain '/', so the older form with a cluster between tenant and namespace is not told apart: its cluster is
-//! taken for the namespace. (Rules: Pulsar's `TopicName`, which reads every name of four parts in the older way.)
+//! A full name is `persistent://tenant/namespace/local`. `local` alone means
+//! `persistent://public/default/local`, and `tenant/namespace/local` means a persistent topic.
+//! `…-partition-N` is partition N of the topic without that suffix. A local name may contain '/', so the
+//! legacy form with a cluster between tenant and namespace is not recognised, and its cluster is read as the
+//! namespace. The rules follow Pulsar's `TopicName`, except that Pulsar reads every four-part name as the
+//! legacy form.
 //!
-//! `topic://tenant/namespace/local` is a scalable topic, and `segment://tenant/namespace/local/0000-7fff-3` its segment 3 with
-//! that range of key hashes. Both are persistent, and share policies, grants and schemas with the regular name: see
-//! [`TopicName::whole`].
+//! `topic://tenant/namespace/local` is a scalable topic, and `segment://tenant/namespace/local/0000-7fff-3`
+//! is its segment 3, which covers that range of key hashes. Both are persistent, and share policies, grants
+//! and schemas with the regular name. See [`TopicName::whole`].
 
 use magnetar_proto_base::checksum;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -15,27 +17,29 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// What Java's URL encoder does not keep. A space, which it writes as '+', is replaced afterwards.
+/// The characters that Java's `URLEncoder` percent-encodes. Spaces are excluded here and replaced by '+'
+/// afterwards.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'*').remove(b' ');
-/// A longer local name could not be a part of a path everywhere.
+/// Maximum length of a topic's local name, in bytes. A longer name would not fit into every path that
+/// contains it.
 const LOCAL_BYTES_MAX: usize = 4096;
 const PARTITION_SUFFIX: &str = "-partition-";
 
-/// Encodes one path component as topics and cursors appear in metadata keys and Java's REST paths: form encoding, byte
-/// for byte that of Java's `URLEncoder`, so that brokers of both kinds find each other's records.
+/// Encodes a topic or cursor name as one component of a metadata key or REST path. The result is identical to
+/// that of Java's `URLEncoder`, so that Magnetar and Pulsar brokers find each other's records.
 pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string().replace(' ', "+")
 }
 
-/// Undoes [`encode`]; `None` when the bytes are not UTF-8.
+/// Reverses [`encode`]. Returns `None` if the decoded bytes are not UTF-8.
 pub fn decode(text: &str) -> Option<String> {
     let spaces = text.replace('+', " ");
     Some(percent_decode_str(&spaces).decode_utf8().ok()?.into_owned())
 }
 
-/// The text is no valid name.
+/// The error for an invalid tenant, namespace, topic or other resource name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} is no valid {what}: {reason}")]
+#[error("{name:?} is not a valid {what}: {reason}")]
 pub struct InvalidName {
     name: String,
     what: &'static str,
@@ -45,14 +49,14 @@ pub struct InvalidName {
 /// Whether a topic's messages are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Domain {
-    /// In ledgers.
+    /// Messages are stored in ledgers.
     Persistent,
-    /// Nowhere: consumers that are not connected miss them.
+    /// Messages are not stored, so consumers that are not connected miss them.
     NonPersistent,
 }
 
 impl Domain {
-    /// As in names and paths.
+    /// Returns the domain as it appears in topic names and paths.
     pub fn as_str(self) -> &'static str {
         match self {
             Domain::Persistent => "persistent",
@@ -73,25 +77,25 @@ impl FromStr for Domain {
     }
 }
 
-/// What a name stands for.
+/// The kind of topic that a name refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Form {
-    /// A plain or a partitioned topic, or a partition.
+    /// A non-partitioned topic, a partitioned topic, or one partition.
     Regular,
-    /// A topic that consists of segments. It has no log of its own.
+    /// A scalable topic, which consists of segments and has no log of its own.
     Scalable,
-    /// One of them.
+    /// One segment of a scalable topic.
     Segment,
 }
 
-/// A valid `tenant/namespace`. Cheap to clone.
+/// A validated namespace name of the form `tenant/namespace`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceName {
     full: Arc<str>,
     tenant_bytes: usize,
 }
 
-/// A valid topic name. Cheap to clone.
+/// A validated, fully qualified topic name. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName {
     full: Arc<str>,
@@ -112,7 +116,8 @@ fn descriptor(first: u16, last: u16, id: u64) -> String {
     format!("{first:04x}-{last:04x}-{id}")
 }
 
-/// The local name of a segment's topic, and the segment's id. A segment has one spelling only.
+/// Splits a segment's local name into its topic's local name and the segment id. Accepts only the canonical
+/// spelling.
 fn split_segment(local: &str) -> Option<(&str, u64)> {
     let (topic, text) = local.rsplit_once('/')?;
     let mut parts = text.splitn(3, '-');
@@ -126,40 +131,41 @@ fn invalid(name: &str, what: &'static str, reason: &'static str) -> InvalidName 
     InvalidName { name: name.to_owned(), what, reason }
 }
 
-/// Checks a tenant, cluster or namespace's own name.
+/// Validates a single name component, such as a tenant, a cluster or a namespace without its tenant. `what`
+/// names the component in the error.
 pub fn check_part(name: &str, what: &'static str) -> Result<(), InvalidName> {
     let allowed = |character: char| character.is_ascii_alphanumeric() || "-=:._".contains(character);
     if !name.is_empty() && name.chars().all(allowed) {
         Ok(())
     } else {
-        Err(invalid(name, what, "use letters, digits and - = : . _"))
+        Err(invalid(name, what, "use only letters, digits and - = : . _"))
     }
 }
 
 impl NamespaceName {
-    /// Checks and joins a tenant and a namespace's own name.
+    /// Validates a tenant and a local namespace name, and joins them.
     pub fn new(tenant: &str, namespace: &str) -> Result<Self, InvalidName> {
         check_part(tenant, "tenant")?;
         check_part(namespace, "namespace")?;
         Ok(Self { full: format!("{tenant}/{namespace}").into(), tenant_bytes: tenant.len() })
     }
 
-    /// `public/default`.
+    /// Returns the namespace `public/default`.
     pub fn default_namespace() -> Self {
         Self { full: "public/default".into(), tenant_bytes: "public".len() }
     }
 
-    /// The tenant.
+    /// Returns the tenant part of the name.
     pub fn tenant(&self) -> &str {
         &self.full[..self.tenant_bytes]
     }
 
-    /// The namespace's own name.
+    /// Returns the namespace name without the tenant.
     pub fn local(&self) -> &str {
         &self.full[self.tenant_bytes + 1..]
     }
 
-    /// `tenant/namespace`.
+    /// Returns the full name, `tenant/namespace`.
     pub fn as_str(&self) -> &str {
         &self.full
     }
@@ -171,7 +177,7 @@ impl FromStr for NamespaceName {
     fn from_str(text: &str) -> Result<Self, InvalidName> {
         match text.split_once('/') {
             Some((tenant, namespace)) => Self::new(tenant, namespace),
-            None => Err(invalid(text, "namespace", "write tenant/namespace")),
+            None => Err(invalid(text, "namespace", "use the form tenant/namespace")),
         }
     }
 }
@@ -189,7 +195,7 @@ impl fmt::Debug for NamespaceName {
 }
 
 impl TopicName {
-    /// Checks and joins the parts.
+    /// Builds the name of a regular topic from its parts, and validates the local name.
     pub fn new(domain: Domain, namespace: NamespaceName, local: &str) -> Result<Self, InvalidName> {
         let full = format!("{}://{namespace}/{local}", domain.as_str());
         if local.is_empty() || local.len() > LOCAL_BYTES_MAX || local.contains(char::is_control) {
@@ -202,13 +208,14 @@ impl TopicName {
         Ok(Self { full: full.into(), domain, form: Form::Regular, namespace })
     }
 
-    /// The same for any scheme: `persistent`, `non-persistent`, `topic` or `segment`.
+    /// Builds and validates a topic name for any scheme: `persistent`, `non-persistent`, `topic` or
+    /// `segment`.
     pub fn of_scheme(scheme: &str, namespace: NamespaceName, local: &str) -> Result<Self, InvalidName> {
         let wrong = |reason| invalid(&format!("{scheme}://{namespace}/{local}"), "topic name", reason);
         let (form, topic) = match scheme {
             "topic" => (Form::Scalable, local),
             "segment" => {
-                let reason = "a segment's name ends in its range and its id, as in /0000-ffff-0";
+                let reason = "a segment name must end with its hash range and id, as in /0000-ffff-0";
                 (Form::Segment, split_segment(local).ok_or_else(|| wrong(reason))?.0)
             }
             _ => {
@@ -219,19 +226,21 @@ impl TopicName {
         };
         let regular = Self::new(Domain::Persistent, namespace.clone(), topic)?;
         if regular.partition().is_some() {
-            return Err(wrong("a scalable topic's name does not end in -partition-N"));
+            return Err(wrong("a scalable topic's name must not end in -partition-N"));
         }
         Ok(regular.in_form(form, local))
     }
 
-    /// Parses a name where only a regular topic can be meant.
+    /// Parses a topic name, and rejects the names of scalable topics and segments.
     pub fn regular(text: &str) -> Result<Self, InvalidName> {
         let topic: Self = text.parse()?;
         match topic.form {
             Form::Regular => Ok(topic),
-            _ => {
-                Err(invalid(text, "topic name here", "it must start with persistent:// or non-persistent://"))
-            }
+            _ => Err(invalid(
+                text,
+                "topic name for this operation",
+                "it must start with persistent:// or non-persistent://",
+            )),
         }
     }
 
@@ -240,23 +249,23 @@ impl TopicName {
         Self { full: full.into(), form, ..self.clone() }
     }
 
-    /// What it stands for.
+    /// Returns whether the name refers to a regular topic, a scalable topic or a segment.
     pub fn form(&self) -> Form {
         self.form
     }
 
-    /// What stands before `://`.
+    /// Returns the scheme, which is the part before `://`.
     pub fn scheme(&self) -> &'static str {
         scheme(self.domain, self.form)
     }
 
-    /// The part of its path in the admin REST that stands before its tenant.
+    /// Returns the component that precedes the tenant in this topic's admin REST paths.
     pub fn scheme_in_paths(&self) -> &'static str {
         if self.form == Form::Scalable { "scalable" } else { self.scheme() }
     }
 
-    /// The regular name under which a topic and all its partitions or segments have their policies, grants and schemas. So a
-    /// topic keeps them when it becomes scalable.
+    /// Returns the regular name under which a topic and all its partitions or segments store their policies,
+    /// grants and schemas. A topic therefore keeps them when it becomes scalable.
     pub fn whole(&self) -> Self {
         let local = self.local();
         match self.form {
@@ -266,55 +275,56 @@ impl TopicName {
         }
     }
 
-    /// The scalable topic that a persistent name is of, or would be of after a migration.
+    /// Returns the name of the scalable topic that this persistent name belongs to, or would belong to after
+    /// a migration.
     pub fn scalable(&self) -> Self {
         self.in_form(Form::Scalable, self.whole().local())
     }
 
-    /// That topic's segment with an id and these key hashes, both included.
+    /// Returns the name of this topic's segment `id`, which covers the key hashes `first..=last`.
     pub fn with_segment(&self, first: u16, last: u16, id: u64) -> Self {
         self.in_form(Form::Segment, &format!("{}/{}", self.whole().local(), descriptor(first, last, id)))
     }
 
-    /// The id, when this is a segment.
+    /// Returns the segment id, or `None` if this is not a segment.
     pub fn segment(&self) -> Option<u64> {
         Some(split_segment(self.local()).filter(|_| self.form == Form::Segment)?.1)
     }
 
-    /// The whole name, with scheme and partition suffix.
+    /// Returns the full name, including the scheme and any partition suffix.
     pub fn as_str(&self) -> &str {
         &self.full
     }
 
-    /// Whether its messages are stored.
+    /// Returns whether the topic is persistent or non-persistent.
     pub fn domain(&self) -> Domain {
         self.domain
     }
 
-    /// Where it belongs.
+    /// Returns the namespace that contains the topic.
     pub fn namespace(&self) -> &NamespaceName {
         &self.namespace
     }
 
-    /// The part after the namespace.
+    /// Returns the local name, which is the part after the namespace.
     pub fn local(&self) -> &str {
         let before = self.scheme().len() + "://".len() + self.namespace.as_str().len() + "/".len();
         &self.full[before..]
     }
 
-    /// N, when this is partition N of a topic.
+    /// Returns the partition index, or `None` if this is not a partition.
     pub fn partition(&self) -> Option<u32> {
         let (base, digits) = self.full.rsplit_once(PARTITION_SUFFIX)?;
         let canonical =
             digits == "0" || (!digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit()));
         let partition: u32 = if canonical { digits.parse().ok()? } else { return None };
-        // Java's brokers count partitions in an i32.
+        // Pulsar's Java brokers store the partition index in an i32.
         let partition = Some(partition).filter(|number| *number <= i32::MAX.unsigned_abs())?;
         // "-partition-3" alone is a topic of that name, not a partition of the topic "".
         (!base.ends_with('/')).then_some(partition)
     }
 
-    /// The topic this is a partition of, or the topic itself.
+    /// Returns the name without its partition suffix, if it has one.
     pub fn without_partition(&self) -> Self {
         match (self.partition(), self.full.rsplit_once(PARTITION_SUFFIX)) {
             (Some(_), Some((base, _))) => Self { full: base.into(), ..self.clone() },
@@ -322,18 +332,18 @@ impl TopicName {
         }
     }
 
-    /// Partition `number` of this topic.
+    /// Returns the name of partition `number` of this topic.
     pub fn with_partition(&self, number: u32) -> Self {
         Self { full: format!("{}{PARTITION_SUFFIX}{number}", self.full).into(), ..self.clone() }
     }
 
-    /// The managed ledger's name: `tenant/namespace/<scheme>/<encoded local>`.
+    /// Returns the name of the topic's managed ledger: `tenant/namespace/<scheme>/<encoded local>`.
     pub fn managed_ledger_name(&self) -> String {
         format!("{}/{}/{}", self.namespace, self.scheme(), encode(self.local()))
     }
 
-    /// Where the topic falls among its namespace's bundles: CRC-32 (IEEE) of the whole name. A scalable topic falls where its
-    /// regular name does, so one broker answers for both.
+    /// Returns the hash that assigns the topic to a bundle, which is the CRC-32 (IEEE) of the full name. A
+    /// scalable topic uses the hash of its regular name, so one broker serves both names.
     pub fn bundle_hash(&self) -> u32 {
         match self.form {
             Form::Scalable => self.whole().bundle_hash(),
@@ -356,10 +366,10 @@ impl FromStr for TopicName {
         };
         let mut parts = rest.splitn(3, '/');
         let (Some(tenant), Some(namespace), Some(local)) = (parts.next(), parts.next(), parts.next()) else {
-            return Err(wrong("write persistent://tenant/namespace/topic"));
+            return Err(wrong("use the form persistent://tenant/namespace/topic"));
         };
         let namespace = NamespaceName::new(tenant, namespace)
-            .map_err(|_| wrong("tenant and namespace consist of letters, digits and - = : . _"))?;
+            .map_err(|_| wrong("the tenant and namespace may contain only letters, digits and - = : . _"))?;
         Self::of_scheme(scheme, namespace, local)
     }
 }
@@ -395,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused() {
+    fn invalid_names_are_rejected() {
         for text in [
             "",
             "a/b",
@@ -442,7 +452,11 @@ mod tests {
             assert_eq!((name.whole(), name.scalable()), (regular.clone(), scalable.clone()), "{name}");
         }
         assert_eq!(scalable.bundle_hash(), regular.bundle_hash());
-        assert_eq!(parse("t/n/a/0000-ffff-0").segment(), None, "a regular topic may be called so");
+        assert_eq!(
+            parse("t/n/a/0000-ffff-0").segment(),
+            None,
+            "a regular topic may have a name that looks like a segment"
+        );
     }
 
     #[test]
@@ -468,7 +482,7 @@ mod tests {
 
     #[test]
     fn the_bundle_hash_is_the_crc32_of_the_whole_name() {
-        // Python: zlib.crc32(b"persistent://public/default/a-partition-0")
+        // The expected value comes from Python: zlib.crc32(b"persistent://public/default/a-partition-0")
         assert_eq!(parse("a-partition-0").bundle_hash(), 0x948d_05fd);
     }
 

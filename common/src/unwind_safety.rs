@@ -16,7 +16,7 @@ unwind_safe!(
     crate::metadata::EmbeddedStore,
     crate::metadata::MemoryStore,
     crate::net::PrivateNetwork,
-    crate::open_files::Refusals,
+    crate::open_files::RejectionCounter,
     crate::random::SeededRandom,
     crate::storage::MemoryStorage
 );

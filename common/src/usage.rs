@@ -1,19 +1,20 @@
-//! CPU time and memory of this process.
+//! Measures the CPU time and memory usage of this process.
 
 use std::fs;
 use std::time::Duration;
 
-/// CPU time of all threads, in user and system mode, since the start. `None` where the kernel does not tell.
+/// Returns the total user and system CPU time of all threads since the process started, or `None` if the
+/// kernel does not report it.
 pub fn cpu_time() -> Option<Duration> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // Fields 14 and 15, counted behind the name, which may contain spaces.
+    // The times are fields 14 and 15. Counting starts after the process name, which may contain spaces.
     let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);
     let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
     let ticks = rustix::param::clock_ticks_per_second();
     Some(Duration::from_secs_f64((user + system) as f64 / ticks as f64))
 }
 
-/// Resident memory in bytes.
+/// Returns the resident memory of this process, in bytes.
 pub fn resident_bytes() -> Option<u64> {
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;

@@ -1,14 +1,15 @@
-//! `$apr1$`, the MD5-based hash that `htpasswd` writes by default and Pulsar's password files hold. No maintained crate has it.
+//! Implements `$apr1$`, the MD5-based hash that `htpasswd` writes by default and Pulsar's password files use.
+//! No maintained crate provides it.
 
 use md5::{Digest, Md5};
 
 pub(super) const PREFIX: &str = "$apr1$";
 pub(super) const HASH_BYTES: usize = 22;
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// The digest's bytes in the order in which they are written, lowest first.
+/// The order in which the digest's bytes are encoded, least significant first.
 const ORDER: [usize; 16] = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
 
-/// What follows `$apr1$SALT$`.
+/// Computes the encoded hash of a password, which is the part that follows `$apr1$SALT$`.
 pub(super) fn hash(password: &[u8], salt: &[u8]) -> [u8; HASH_BYTES] {
     let alternate = Md5::digest([password, salt, password].concat());
     let mut first = [password, PREFIX.as_bytes(), salt].concat();

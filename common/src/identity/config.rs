@@ -1,40 +1,42 @@
-//! What an operator sets of authentication.
+//! Defines the authentication settings.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use super::keys::Algorithm;
-use crate::reloaded::Unreadable;
+use crate::reloaded::FileReadError;
 
-/// The methods that are taken. Files are read for each check, so that replaced ones need no restart.
+/// The enabled authentication methods. Files are reread for each check, so replacing one needs no restart.
 #[derive(Clone, Debug, Default)]
 pub struct AuthConfig {
-    /// JSON Web Tokens.
+    /// The settings for JSON Web Tokens, or `None` to disable token authentication.
     pub tokens: Option<TokenConfig>,
-    /// A file of `htpasswd`; the user is the role.
+    /// Path of an `htpasswd` file for password authentication. The user name becomes the role.
     pub passwords: Option<PathBuf>,
-    /// The common name of a verified client certificate is a role.
+    /// Whether the common name of a verified client certificate is accepted as a role.
     pub certificates: bool,
-    /// Roles with rights of their own.
+    /// The roles that get their permissions from the configuration.
     pub roles: Roles,
 }
 
-/// Which tokens are taken. A key verifies only the algorithms of its own kind.
+/// The keys and rules for accepting tokens. A key verifies only the algorithms of its own family.
 #[derive(Clone, Debug)]
 pub struct TokenConfig {
-    /// Files whose bytes are a secret key.
+    /// Paths of files whose raw bytes are an HMAC secret.
     pub secrets: Vec<PathBuf>,
-    /// Files with public keys, RSA or EC: any number as PEM, or one as DER.
+    /// Paths of files with RSA or EC public keys. A PEM file may hold several keys, and a DER file one.
     pub public_keys: Vec<PathBuf>,
-    /// File or URL of a JSON Web Key Set, or the URL of an OpenID Connect issuer or of its discovery document.
+    /// The path or URL of a JSON Web Key Set, or the URL of an OpenID Connect issuer or of its discovery
+    /// document.
     pub key_set: Option<String>,
-    /// No other is taken, whatever a token says.
+    /// The allowed signature algorithms. A token with any other algorithm is rejected.
     pub algorithms: Vec<Algorithm>,
-    /// Must be among a token's `aud`.
+    /// The audience that a token's `aud` claim must contain, if set.
     pub audience: Option<String>,
-    /// Must be a token's `iss`. If unset, discovered keys accept only the issuer of their discovery document.
+    /// The required value of a token's `iss` claim. If unset, keys found through discovery accept only the
+    /// issuer in their discovery document.
     pub issuer: Option<String>,
-    /// The claim that names the role; of a list the first counts.
+    /// The claim that contains the role. If its value is a list, the first element is used.
     pub role_claim: String,
 }
 
@@ -52,35 +54,35 @@ impl Default for TokenConfig {
     }
 }
 
-/// Roles that have their rights from the configuration, and not from grants.
+/// The roles whose permissions come from the configuration instead of from grants.
 #[derive(Clone, Debug, Default)]
 pub struct Roles {
-    /// May do everything: operators, brokers and bookies.
+    /// Roles that may perform every operation, used by operators, brokers and bookies.
     pub superusers: Vec<String>,
-    /// Act for the clients that they name.
+    /// Proxy roles, which may act on behalf of other clients.
     pub proxies: Vec<String>,
-    /// May read metrics.
+    /// Roles that may read metrics.
     pub metrics: Vec<String>,
-    /// Of peers without credentials; `None`: they are refused.
+    /// The role of peers that send no credentials. If `None`, such peers are rejected.
     pub anonymous: Option<String>,
 }
 
-/// A file or URL of keys or passwords cannot be used. The text says what to correct.
+/// The error for an unusable key or password file, or key set URL. The message explains what to correct.
 #[derive(Debug, thiserror::Error)]
-#[error("{place}: {reason}")]
+#[error("{location}: {reason}")]
 pub struct ConfigError {
-    place: String,
+    location: String,
     reason: String,
 }
 
 impl ConfigError {
-    pub(super) fn new(place: impl AsRef<Path>, reason: impl Display) -> Self {
-        Self { place: place.as_ref().display().to_string(), reason: reason.to_string() }
+    pub(super) fn new(location: impl AsRef<Path>, reason: impl Display) -> Self {
+        Self { location: location.as_ref().display().to_string(), reason: reason.to_string() }
     }
 }
 
-impl From<Unreadable> for ConfigError {
-    fn from(Unreadable { path, source }: Unreadable) -> Self {
-        Self::new(path, format!("cannot be read: {source}"))
+impl From<FileReadError> for ConfigError {
+    fn from(FileReadError { path, source }: FileReadError) -> Self {
+        Self::new(path, format!("cannot read the file: {source}"))
     }
 }

@@ -1,4 +1,5 @@
-//! Credentials as they travel: in Pulsar's CONNECT, and in the header `Authorization` of HTTP and gRPC.
+//! Converts credentials to and from their wire forms: Pulsar's CONNECT command, and the `Authorization`
+//! header of HTTP and gRPC.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,22 +12,22 @@ use super::{ConfigError, tokens};
 use crate::reloaded::File;
 use crate::text;
 
-/// What a peer sends to prove who it is. Prints without its secret.
+/// The credentials that a peer sends to authenticate. The `Debug` output omits the secret.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub enum Credentials {
-    /// Nothing, or nothing of a known method.
+    /// No credentials, or credentials for an unknown method.
     #[default]
     None,
     /// The client certificate of the connection.
     Certificate,
     /// A JSON Web Token.
     Token(String),
-    /// `user:password`.
+    /// A login for basic authentication, as `user:password`.
     Basic(Vec<u8>),
 }
 
 impl Credentials {
-    /// Of the name of a method and its data, as Pulsar's clients send them.
+    /// Builds credentials from an authentication method name and its data, as Pulsar clients send them.
     pub fn of_method(method: &str, data: &[u8]) -> Self {
         match method {
             "token" => Self::Token(String::from_utf8_lossy(data).trim().to_owned()),
@@ -36,7 +37,8 @@ impl Credentials {
         }
     }
 
-    /// The opposite of [`Self::of_method`].
+    /// Returns the authentication method name and data to send in a Pulsar CONNECT. The inverse of
+    /// [`Self::of_method`].
     pub fn method(&self) -> (&'static str, &[u8]) {
         match self {
             Self::None => ("none", &[]),
@@ -46,7 +48,7 @@ impl Credentials {
         }
     }
 
-    /// Of a request's headers.
+    /// Extracts the credentials from a request's `Authorization` header.
     pub fn of_headers(headers: &HeaderMap) -> Self {
         let Some(value) = headers.get(header::AUTHORIZATION) else { return Self::None };
         let value = String::from_utf8_lossy(value.as_bytes());
@@ -58,7 +60,8 @@ impl Credentials {
         }
     }
 
-    /// The value of `Authorization`, if there is something that a header can carry.
+    /// Returns the value for an `Authorization` header, or `None` if these credentials cannot be sent in a
+    /// header.
     pub fn header(&self) -> Option<HeaderValue> {
         let mut value = HeaderValue::try_from(match self {
             Self::None | Self::Certificate => return None,
@@ -77,22 +80,23 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Where a client has its credentials. Files are read each time, so that a renewed token counts.
+/// The source of a client's credentials. Files are read on every use, so a renewed token takes effect without
+/// a restart.
 #[derive(Clone, Debug, Default)]
 pub enum CredentialsFrom {
-    /// It has none.
+    /// The client has no credentials.
     #[default]
     Nowhere,
-    /// In its client certificate.
+    /// The client authenticates with its TLS certificate.
     Certificate,
-    /// A file with a token.
+    /// The path of a file that contains a token.
     TokenFile(PathBuf),
-    /// A user, and a file with the password.
+    /// A user name, and the path of a file that contains the password.
     PasswordFile(String, PathBuf),
 }
 
 impl CredentialsFrom {
-    /// Blocks for as long as the file system does.
+    /// Loads the credentials from their source. Blocks on file IO.
     pub fn read(&self) -> Result<Credentials, ConfigError> {
         Ok(match self {
             Self::Certificate => Credentials::Certificate,
@@ -100,15 +104,19 @@ impl CredentialsFrom {
             Self::TokenFile(path) => {
                 let file = File::read(path)?;
                 let text = file.text()?;
-                let line =
-                    text.trim().lines().next().ok_or_else(|| ConfigError::new(path, "holds no token"))?;
-                Credentials::Token(tokens::bare(line).to_owned())
+                let line = text
+                    .trim()
+                    .lines()
+                    .next()
+                    .ok_or_else(|| ConfigError::new(path, "the file holds no token"))?;
+                Credentials::Token(tokens::strip_wrapping(line).to_owned())
             }
             Self::PasswordFile(user, path) => {
                 let file = File::read(path)?;
                 let text = file.text()?;
                 let line = text.lines().next().filter(|line| !line.is_empty());
-                let password = line.ok_or_else(|| ConfigError::new(path, "its first line is empty"))?;
+                let password = line
+                    .ok_or_else(|| ConfigError::new(path, "the first line of the password file is empty"))?;
                 Credentials::Basic(format!("{user}:{password}").into())
             }
         })
@@ -117,6 +125,6 @@ impl CredentialsFrom {
 
 impl File {
     pub(super) fn text(&self) -> Result<Cow<'_, str>, ConfigError> {
-        text::decode(&self.bytes).ok_or_else(|| ConfigError::new(&self.path, "is not text in UTF-8"))
+        text::decode(&self.bytes).ok_or_else(|| ConfigError::new(&self.path, "the file is not UTF-8 text"))
     }
 }

@@ -1,4 +1,4 @@
-//! Keys of tokens, in the forms that `pulsar tokens` and `openssl` write.
+//! Generates and loads the keys for tokens, in the formats that `pulsar tokens` and `openssl` write.
 
 use std::path::Path;
 
@@ -17,41 +17,41 @@ use super::signatures::{self, Scheme};
 use crate::key_files::{ENCRYPTED, KeyKind, has_encrypted_key, normalize_pem, rsa_modulus};
 use crate::reloaded::File;
 
-/// RFC 7518, 3.2: a shorter secret can be guessed from one token.
+/// Minimum length of an HMAC secret (RFC 7518, 3.2). A shorter secret can be brute-forced from one token.
 const SECRET_BYTES_MIN: usize = 32;
-/// SEC 1, 2.3.3: the first byte of a point that is stored with both coordinates.
+/// The first byte of an uncompressed elliptic curve point (SEC 1, 2.3.3).
 const UNCOMPRESSED_POINT: u8 = 4;
-const NO_PUBLIC_KEY: &str = "holds no public key, RSA or EC, as PEM or DER";
+const NO_PUBLIC_KEY: &str = "the file holds no public key; expected an RSA or EC key in PEM or DER format";
 
-/// Verifies tokens.
+/// A key that verifies token signatures.
 pub(super) struct Key {
-    /// `kid`, in a key set.
+    /// The key id (`kid`), if the key comes from a key set.
     pub(super) id: Option<String>,
     pub(super) key: DecodingKey,
 }
 
-/// The contents of new key files.
+/// Newly generated key material, ready to be written to files.
 pub enum Generated {
-    /// Signs and verifies.
+    /// An HMAC secret, which both signs and verifies tokens.
     Secret(Vec<u8>),
-    /// Both as DER.
+    /// A private and a public key, both DER-encoded.
     Pair {
-        /// PKCS #8.
+        /// The private key in PKCS #8 format.
         private: Vec<u8>,
-        /// SubjectPublicKeyInfo.
+        /// The public key in SubjectPublicKeyInfo format.
         public: Vec<u8>,
     },
 }
 
-/// An algorithm by its name, if it is supported.
+/// Parses the name of a supported signature algorithm. The error lists the supported names.
 pub fn algorithm(name: &str) -> Result<Algorithm, &'static str> {
     let known = name.parse().ok().filter(|algorithm| Scheme::of(*algorithm).is_ok());
     known.ok_or("use HS256, HS384, HS512, RS256, RS384, RS512, ES256 or ES384")
 }
 
-/// New keys from the system's random source.
+/// Generates a secret or key pair for `algorithm` from the system's random source. RSA is not supported.
 pub fn generate(algorithm: Algorithm) -> Result<Generated, &'static str> {
-    const NO_RANDOM: &str = "the system gives no random numbers";
+    const NO_RANDOM: &str = "the system's random source failed";
     let random = SystemRandom::new();
     match Scheme::of(algorithm) {
         Ok(Scheme::Hmac(kind)) => {
@@ -66,11 +66,11 @@ pub fn generate(algorithm: Algorithm) -> Result<Generated, &'static str> {
             let curve = if algorithm == Algorithm::ES256 { alg_id::ECDSA_P256 } else { alg_id::ECDSA_P384 };
             Ok(Generated::Pair { private, public: public_key_to_spki(&curve, pair.public_key()).to_vec() })
         }
-        _ => Err("make RSA keys with `openssl genpkey -algorithm RSA` and `openssl pkey -pubout`"),
+        _ => Err("generate RSA keys with `openssl genpkey -algorithm RSA` and `openssl pkey -pubout`"),
     }
 }
 
-/// A token of these claims, signed with the secret or the private key in a file.
+/// Creates a token with these claims, signed with the secret or private key in the file at `path`.
 pub fn sign(path: &Path, algorithm: Algorithm, claims: &serde_json::Value) -> Result<String, ConfigError> {
     signatures::install();
     let file = File::read(path)?;
@@ -91,7 +91,8 @@ pub fn sign(path: &Path, algorithm: Algorithm, claims: &serde_json::Value) -> Re
             Algorithm::ES384 => "a P-384 key as PKCS #8; `openssl pkey` converts an EC PRIVATE KEY",
             _ => "an RSA key of 2048 to 4096 bits",
         };
-        let reason = format!("holds no private key for {algorithm:?}, which needs {needed}; see --algorithm");
+        let reason =
+            format!("the file holds no private key for {algorithm:?}, which needs {needed}; see --algorithm");
         ConfigError::new(path, reason)
     })
 }
@@ -101,34 +102,37 @@ pub(super) fn secret(file: &File) -> Result<Key, ConfigError> {
     Ok(Key { id: None, key: key.map_err(|error| ConfigError::new(&file.path, error))? })
 }
 
-/// A public key that is taken for a secret would let everyone sign.
+/// Returns the file's bytes as an HMAC secret. Rejects asymmetric keys, because a public key used as a secret
+/// would let anyone sign tokens.
 fn secret_bytes(file: &File) -> Result<&[u8], ConfigError> {
     let is_der = SubjectPublicKeyInfoRef::from_der(&file.bytes).is_ok() || rsa_modulus(&file.bytes).is_some();
     if is_der || file.text().is_ok_and(|text| text.contains("-----BEGIN ") || text.contains("\"kty\"")) {
-        return Err(ConfigError::new(&file.path, "holds a key of a pair, and no secret"));
+        return Err(ConfigError::new(&file.path, "the file holds a public or private key, not a secret"));
     }
     if file.bytes.len() < SECRET_BYTES_MIN {
         return Err(ConfigError::new(
             &file.path,
-            "a secret has 32 bytes at least; make one with `magnetar token keys`",
+            "a secret must have at least 32 bytes; generate one with `magnetar token keys`",
         ));
     }
     Ok(&file.bytes)
 }
 
-/// Returns every public key of a PEM file, or the one key of a DER file. Each must be able to verify one of `allowed`.
+/// Returns every public key of a PEM file, or the one key of a DER file. Each key must be able to verify one
+/// of the `allowed` algorithms.
 pub(super) fn public(file: &File, allowed: &[Algorithm]) -> Result<Vec<Key>, ConfigError> {
     let refused = |reason: &str| ConfigError::new(&file.path, reason);
-    // The parser skips the label of PKCS #1. `public_key` tells the two encodings apart by their content.
+    // The PEM parser skips blocks with the PKCS #1 label, so the label is replaced. `public_key`
+    // distinguishes the two encodings by their content.
     let pem = normalize_pem(&file.bytes).replace(" RSA PUBLIC KEY-----", " PUBLIC KEY-----");
     if !pem.contains("-----BEGIN ") {
         return Ok(vec![public_key(&file.bytes, allowed).map_err(|reason| refused(&reason))?]);
     }
     if !pem.contains("-----BEGIN PUBLIC KEY-----") {
         return Err(refused(if pem.contains("PRIVATE KEY-----") {
-            "holds a private key; write its public key with `openssl pkey -pubout`"
+            "the file holds a private key; extract its public key with `openssl pkey -pubout`"
         } else if pem.contains("CERTIFICATE-----") {
-            "holds a certificate; write its public key with `openssl x509 -pubkey -noout`"
+            "the file holds a certificate; extract its public key with `openssl x509 -pubkey -noout`"
         } else {
             NO_PUBLIC_KEY
         }));

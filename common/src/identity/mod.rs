@@ -1,7 +1,8 @@
-//! Authentication: credentials in, a role out. Tokens, passwords and client certificates, several at once.
+//! Authenticates peers by mapping their credentials to a role. Tokens, passwords and client certificates can
+//! be enabled together.
 //!
-//! Called by every port of brokers and bookies. It must never know what a role was granted, and never puts a secret into an error or
-//! a log.
+//! Every port of brokers and bookies calls this module. It must never know a role's permissions, and never
+//! puts a secret into an error or a log.
 
 mod apr1;
 mod config;
@@ -27,35 +28,36 @@ use self::tokens::Tokens;
 use crate::clock::SharedClock;
 use crate::net::Link;
 
-/// Credentials that are looked at at a time, each on a thread.
-const CHECKS_MAX: usize = 8;
-/// Roles stand in logs and headers.
+/// Maximum number of credential checks that run concurrently, each on a blocking thread.
+const CONCURRENT_CHECKS_MAX: usize = 8;
+/// Maximum length of a role name, in bytes. Roles appear in logs and headers.
 const ROLE_BYTES_MAX: usize = 1024;
 
-/// Who a peer has proved to be.
+/// The identity of an authenticated peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// What permissions are granted to.
+    /// The role to which permissions are granted.
     pub role: String,
-    /// When the proof ends, in milliseconds since 1970.
+    /// Time at which the credentials expire, in ms since the Unix epoch, or `None` if they never do.
     pub expires_ms: Option<u64>,
 }
 
-/// Why a peer was not admitted. The text is for the peer.
+/// The reason why a peer was not authenticated. The message is sent to the peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
-    /// It sent nothing that is taken here; with the methods that are.
+    /// The peer sent no credentials for an enabled method. The value lists the enabled methods.
     #[error("authentication is required: use {0}")]
     Missing(String),
-    /// Trying the same again is of no use.
+    /// The credentials are invalid, so retrying with them cannot succeed.
     #[error("authentication failed: {0}")]
     Invalid(&'static str),
-    /// The credentials may be good, but cannot be checked now. Report this as a retriable error, and keep open sessions.
+    /// The credentials may be valid, but cannot be checked now. Report this as a retriable error, and keep
+    /// existing sessions open.
     #[error("credentials cannot be checked now: {0}; try again")]
     Unavailable(&'static str),
 }
 
-/// Checks credentials. Shared by all ports of a process.
+/// The verifier of peers' credentials. All ports of a process share one.
 pub struct Authenticator {
     tokens: Option<Arc<Tokens>>,
     passwords: Option<Arc<Passwords>>,
@@ -63,12 +65,13 @@ pub struct Authenticator {
     roles: Roles,
     clock: SharedClock,
     checks: Arc<Semaphore>,
-    /// Hashing a password is slow on purpose: guesses get one core, and hold up no other method.
+    /// The single permit for password hashing, which is deliberately slow. Password guessing can therefore
+    /// use only one core, and does not delay other methods.
     hashes: Arc<Semaphore>,
 }
 
 impl Authenticator {
-    /// Reads the files; an error tells what to correct. Blocks for as long as the file system does.
+    /// Creates an authenticator and loads the configured key and password files. Blocks on file IO.
     pub fn load(config: AuthConfig, clock: SharedClock) -> Result<Self, ConfigError> {
         let tokens = config.tokens.map(|tokens| Tokens::load(tokens, clock.clone())).transpose()?;
         Ok(Self {
@@ -77,34 +80,35 @@ impl Authenticator {
             certificates: config.certificates,
             roles: config.roles,
             clock,
-            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+            checks: Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX)),
             hashes: Arc::new(Semaphore::new(1)),
         })
     }
 
-    /// The roles that the configuration gives rights to.
+    /// Returns the roles that get their permissions from the configuration.
     pub fn roles(&self) -> &Roles {
         &self.roles
     }
 
-    /// Who the peer is. Wrong credentials are refused, and never taken for none. Cancel-safe.
+    /// Verifies a peer's credentials and returns its identity. Invalid credentials are rejected, and never
+    /// treated as anonymous. Cancel-safe.
     pub async fn authenticate(&self, credentials: &Credentials, link: &Link) -> Result<Identity, Rejected> {
         let identity = match (credentials.clone(), self.tokens.clone(), self.passwords.clone()) {
             (Credentials::Token(token), Some(tokens), _) => tokens.verify(&token, &self.checks).await?,
             (Credentials::Basic(login), _, Some(passwords)) => {
-                let attempt = on_a_thread(&self.checks, move || passwords.attempt(&login)).await??;
-                match attempt.remembered() {
+                let attempt = run_blocking(&self.checks, move || passwords.attempt(&login)).await??;
+                match attempt.verify_cached() {
                     Some(identity) => identity,
-                    None => on_a_thread(&self.hashes, move || attempt.verify()).await??,
+                    None => run_blocking(&self.hashes, move || attempt.verify()).await??,
                 }
             }
-            _ => self.by_link(link)?,
+            _ => self.authenticate_link(link)?,
         };
         check_role(&identity.role)?;
         Ok(identity)
     }
 
-    fn by_link(&self, link: &Link) -> Result<Identity, Rejected> {
+    fn authenticate_link(&self, link: &Link) -> Result<Identity, Rejected> {
         match (link.certificate.as_ref().filter(|_| self.certificates), &self.roles.anonymous) {
             (Some(certificate), _) if certificate.expires_ms <= self.clock.unix_ms() => {
                 Err(Rejected::Invalid("the certificate has expired"))
@@ -125,25 +129,26 @@ impl Authenticator {
     }
 }
 
-/// Refuses what cannot be the name of a role.
+/// Validates a role name.
 pub fn check_role(role: &str) -> Result<(), Rejected> {
     match (1..=ROLE_BYTES_MAX).contains(&role.len())
         && role.trim() == role
         && !role.contains(char::is_control)
     {
         true => Ok(()),
-        false => {
-            Err(Rejected::Invalid("a role has 1 to 1024 printable characters, and no space around them"))
-        }
+        false => Err(Rejected::Invalid(
+            "a role must have 1 to 1024 printable characters and no leading or trailing whitespace",
+        )),
     }
 }
 
-/// The place is held until the work ends, also when the caller has left.
-async fn on_a_thread<T: Send + 'static>(
-    places: &Arc<Semaphore>,
+/// Runs `work` on a blocking thread under one of `permits`. The permit is held until the work ends, even if
+/// the caller is cancelled.
+async fn run_blocking<T: Send + 'static>(
+    permits: &Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Rejected> {
-    let place = places.clone().acquire_owned().await;
-    let done = tokio::task::spawn_blocking(move || (work(), place).0).await;
-    done.map_err(|_| Rejected::Unavailable("the check was cut short"))
+    let permit = permits.clone().acquire_owned().await;
+    let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+    done.map_err(|_| Rejected::Unavailable("the check was interrupted"))
 }

@@ -1,4 +1,4 @@
-//! Users and the hashes of their passwords, in a file of `htpasswd`.
+//! Verifies passwords against the hashes in an `htpasswd` file.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -9,25 +9,26 @@ use ring::hmac;
 use subtle::ConstantTimeEq;
 
 use super::{ConfigError, Identity, Rejected, apr1, check_role};
-use crate::reloaded::{File, FromFiles};
+use crate::reloaded::{File, Reloadable};
 
-/// The same for both, so that users cannot be guessed.
-const WRONG: Rejected = Rejected::Invalid("unknown user or wrong password");
-/// Hashing takes longer with every byte.
+/// The error for both an unknown user and a wrong password, so that user names cannot be probed.
+const INVALID_LOGIN: Rejected = Rejected::Invalid("unknown user or wrong password");
+/// Maximum length of `user:password`, in bytes. The cost of hashing grows with the length.
 const LOGIN_BYTES_MAX: usize = 1024;
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 
 type Users = BTreeMap<String, User>;
 
-pub(super) struct Passwords(FromFiles<Arc<Users>, ConfigError>);
+pub(super) struct Passwords(Reloadable<Arc<Users>, ConfigError>);
 
 struct User {
     hash: String,
-    /// A quick hash of the password once it was right: HTTP sends it with every request.
+    /// A fast HMAC of the password, cached after the first successful login, because HTTP sends the password
+    /// with every request.
     verified: OnceLock<hmac::Tag>,
 }
 
-/// A login, and the users of its moment.
+/// A login attempt, with a snapshot of the users to check it against.
 pub(super) struct Attempt {
     users: Arc<Users>,
     name: String,
@@ -36,35 +37,38 @@ pub(super) struct Attempt {
 
 impl Passwords {
     pub(super) fn load(path: PathBuf) -> Result<Self, ConfigError> {
-        FromFiles::load(vec![path], |files| parse(&files[0]).map(Arc::new)).map(Self)
+        Reloadable::load(vec![path], |files| parse(&files[0]).map(Arc::new)).map(Self)
     }
 
-    /// Of `user:password`. Blocks for as long as the file system does.
+    /// Parses a `user:password` login and reloads the password file if it has changed. Blocks on file IO.
     pub(super) fn attempt(&self, login: &[u8]) -> Result<Attempt, Rejected> {
         let colon = login.iter().position(|byte| *byte == b':').filter(|_| login.len() <= LOGIN_BYTES_MAX);
-        let (name, password) = login.split_at(colon.ok_or(WRONG)?);
-        let name = String::from_utf8(name.to_vec()).map_err(|_| WRONG)?;
+        let (name, password) = login.split_at(colon.ok_or(INVALID_LOGIN)?);
+        let name = String::from_utf8(name.to_vec()).map_err(|_| INVALID_LOGIN)?;
         Ok(Attempt { users: self.0.current(), name, password: password[1..].to_vec() })
     }
 }
 
 impl Attempt {
-    /// Quick. `None` says nothing about the password.
-    pub(super) fn remembered(&self) -> Option<Identity> {
+    /// Checks the password against the cached HMAC, which is fast. `None` means that [`Self::verify`] must
+    /// decide.
+    pub(super) fn verify_cached(&self) -> Option<Identity> {
         let user = self.users.get(&self.name)?;
         hmac::verify(&user.key(), &self.password, user.verified.get()?.as_ref()).ok()?;
         Some(Identity { role: self.name.clone(), expires_ms: None })
     }
 
-    /// Slow, also for a user who does not exist.
+    /// Verifies the password against the stored hash. Takes as long for an unknown user, so that timing does
+    /// not reveal user names.
     pub(super) fn verify(self) -> Result<Identity, Rejected> {
-        // Many connections of one user come at once.
-        if let Some(identity) = self.remembered() {
+        // A user often opens many connections at once, and another one may have filled the cache meanwhile.
+        if let Some(identity) = self.verify_cached() {
             return Ok(identity);
         }
         let user = self.users.get(&self.name);
-        let is_right = user.or(self.users.values().next()).is_some_and(|user| user.has(&self.password));
-        let user = user.filter(|_| is_right).ok_or(WRONG)?;
+        let is_right =
+            user.or(self.users.values().next()).is_some_and(|user| user.matches_password(&self.password));
+        let user = user.filter(|_| is_right).ok_or(INVALID_LOGIN)?;
         user.verified.get_or_init(|| hmac::sign(&user.key(), &self.password));
         Ok(Identity { role: self.name, expires_ms: None })
     }
@@ -75,7 +79,7 @@ impl User {
         hmac::Key::new(hmac::HMAC_SHA256, self.hash.as_bytes())
     }
 
-    fn has(&self, password: &[u8]) -> bool {
+    fn matches_password(&self, password: &[u8]) -> bool {
         match self.hash.strip_prefix(apr1::PREFIX).and_then(|rest| rest.split_once('$')) {
             Some((salt, hash)) => apr1::hash(password, salt.as_bytes()).ct_eq(hash.as_bytes()).into(),
             None => bcrypt::verify(password, &self.hash).unwrap_or(false),
@@ -83,7 +87,7 @@ impl User {
     }
 }
 
-/// Each line is `USER:HASH`, or `USER:HASH:COMMENT` as nginx allows.
+/// Parses an `htpasswd` file. Each line is `USER:HASH`, or `USER:HASH:COMMENT` as nginx allows.
 fn parse(file: &File) -> Result<Users, ConfigError> {
     let user = |(line, number): (&str, usize)| {
         let mut fields = line.split(':').map(str::trim);
@@ -92,8 +96,10 @@ fn parse(file: &File) -> Result<Users, ConfigError> {
                 Ok((name.to_owned(), User { hash: hash.to_owned(), verified: OnceLock::new() }))
             }
             _ => {
-                let reason =
-                    format!("line {number} is not USER:HASH with bcrypt or MD5; write it with `htpasswd -B`");
+                let reason = format!(
+                    "line {number} is not USER:HASH with a bcrypt or MD5 hash; generate it with \
+                         `htpasswd -B`"
+                );
                 Err(ConfigError::new(&file.path, reason))
             }
         }

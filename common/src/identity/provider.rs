@@ -12,7 +12,8 @@ use super::{ConfigError, key_set};
 use crate::clock::SharedClock;
 use crate::net::tls::{TlsClientConfig, system_authorities};
 
-/// Covers all requests of one fetch. Clients wait for it.
+/// Timeout for all HTTP requests of one key set fetch together. It is short because clients wait for the
+/// fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
@@ -25,7 +26,7 @@ pub(super) struct ProviderKeys {
     pub(super) issuer: Option<Arc<str>>,
 }
 
-/// Only logged, and never retried differently.
+/// An error from fetching a key set. All variants are logged and retried in the same way.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error(transparent)]
@@ -33,7 +34,8 @@ pub(super) enum FetchError {
     #[error("the response is neither a JSON Web Key Set nor an OpenID Connect discovery document")]
     UnknownDocument,
     #[error(
-        "the jwks_uri of the discovery document must be a URL with the same scheme, and local if that is http"
+        "the jwks_uri of the discovery document must be a URL with the same scheme as the configured URL, \
+         and http is allowed only for localhost"
     )]
     InsecureKeySetUrl,
     #[error("{direct}; at {DISCOVERY_PATH}: {discovery}")]
@@ -43,23 +45,28 @@ pub(super) enum FetchError {
 pub(super) struct Provider {
     /// The URL of a key set, of a discovery document or of an issuer.
     url: Uri,
-    /// The URL that first returned a key set or a discovery document. No other is tried from then on.
+    /// The URL that first returned a key set or a discovery document. Later fetches use only this URL.
     resolved: OnceLock<String>,
     agent: ureq::Agent,
     clock: SharedClock,
 }
 
 impl Provider {
-    /// Fetches nothing yet: a provider that is down must not keep a broker from starting.
+    /// Validates the URL and creates the HTTP client. Fetches nothing yet, because an unavailable provider
+    /// must not keep a broker from starting.
     pub(super) fn new(url: &str, clock: SharedClock) -> Result<Self, ConfigError> {
-        let wrong = |reason: &str| ConfigError::new("the URL of the key set", reason);
-        let url: Uri = url.parse().map_err(|_| wrong("is not a URL"))?;
+        let wrong = |reason: &str| ConfigError::new("--auth-token-jwks", reason);
+        let url: Uri = url.parse().map_err(|_| wrong("the value is not a valid URL"))?;
         if !is_secure(&url) {
-            return Err(wrong("must begin with https://, or keys could be changed on their way"));
+            return Err(wrong(
+                "the URL must begin with https://, because keys fetched over plain HTTP could be tampered \
+                 with",
+            ));
         }
         let agent = ureq::Agent::config_builder().max_redirects(0);
         let agent = if url.scheme_str() == Some("https") {
-            let ca = system_authorities().ok_or_else(|| wrong("name its authority in SSL_CERT_FILE"))?;
+            let ca = system_authorities().ok_or_else(|| wrong("no system CA certificates were found; set SSL_CERT_FILE to a file with the provider's CA \
+                 certificate"))?;
             let tls = TlsClientConfig { ca, identity: None }.for_https();
             agent.tls_config(tls.map_err(|error| wrong(&error.to_string()))?)
         } else {
@@ -101,7 +108,8 @@ impl Provider {
         let url = self.url.to_string();
         let discovery_url = format!("{}{DISCOVERY_PATH}", url.trim_end_matches('/'));
         match resolve(url) {
-            // An issuer's own page can be anything: an error, a redirect or a login form. Its URL never has a query.
+            // An issuer's URL may return anything, such as an error, a redirect or a login form. An issuer's
+            // URL never has a query.
             Err(
                 direct @ (FetchError::UnknownDocument
                 | FetchError::Http(ureq::Error::StatusCode(_) | ureq::Error::BodyExceedsLimit(_))),
@@ -111,7 +119,7 @@ impl Provider {
         }
     }
 
-    /// Returns a key set or a discovery document.
+    /// Fetches `url` and returns the response if it is a key set or a discovery document.
     fn get(&self, url: &str, deadline: Duration) -> Result<Value, FetchError> {
         let timeout = deadline.saturating_sub(self.clock.now());
         let response = self.agent.get(url).config().timeout_global(Some(timeout)).build().call()?;
@@ -127,7 +135,7 @@ impl Provider {
     }
 }
 
-/// Plain HTTP is accepted only within this machine.
+/// Returns whether keys may be fetched from `url`, which must use HTTPS unless it points to this machine.
 fn is_secure(url: &Uri) -> bool {
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback());

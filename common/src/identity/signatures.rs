@@ -1,4 +1,4 @@
-//! Lets `jsonwebtoken` sign and verify with `ring`, so that the program has one library of cryptography.
+//! Lets `jsonwebtoken` sign and verify with `ring`, so that the program needs only one cryptography library.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result as JwtResult};
@@ -9,7 +9,8 @@ use ring::rand::SystemRandom;
 use ring::signature::{EcdsaKeyPair, RsaKeyPair, RsaPublicKeyComponents, UnparsedPublicKey};
 use ring::{hmac, signature as kinds};
 
-/// Before any token is signed or verified.
+/// Installs `ring` as the crypto provider of `jsonwebtoken`. Must be called before any token is signed or
+/// verified.
 pub(super) fn install() {
     static RING: CryptoProvider = CryptoProvider {
         signer_factory: |algorithm, key| {
@@ -19,10 +20,10 @@ pub(super) fn install() {
             true => Ok(Box::new(Keyed(*algorithm, Scheme::of(*algorithm)?, key.clone()))),
             false => Err(ErrorKind::InvalidAlgorithm.into()),
         },
-        // They make JWKs, which are only read here.
+        // These utilities create JWKs, and Magnetar only reads JWKs.
         key_utils: KeyUtils::new_unimplemented(),
     };
-    // Fails when it is installed already.
+    // The call fails only if a provider is already installed.
     let _ = RING.install_default();
 }
 

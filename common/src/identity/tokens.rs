@@ -1,4 +1,4 @@
-//! JSON Web Tokens (RFC 7519): which are taken, and whose they are.
+//! Verifies JSON Web Tokens (RFC 7519) and extracts their roles.
 
 use std::fmt;
 use std::path::Path;
@@ -12,28 +12,29 @@ use tokio::sync::Semaphore;
 
 use super::keys::{self, Key};
 use super::provider::ProviderKeys;
-use super::published::Published;
-use super::{ConfigError, Identity, Rejected, TokenConfig, key_set, on_a_thread, signatures};
+use super::published::KeySetCache;
+use super::{ConfigError, Identity, Rejected, TokenConfig, key_set, run_blocking, signatures};
 use crate::clock::SharedClock;
-use crate::reloaded::{File, FromFiles};
+use crate::reloaded::{File, Reloadable};
 
-/// Enough for tokens that list hundreds of groups.
+/// Maximum length of a token, in bytes. Fits tokens that list hundreds of groups.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
-/// A new token is taken from an issuer whose clock is so far ahead. Expiry has no such leeway.
-const AHEAD_MS: u64 = 5_000;
+/// Tolerated clock skew for a token's `nbf` (not before) claim. The expiry time has no such leeway.
+const NOT_BEFORE_LEEWAY_MS: u64 = 5_000;
 
-const MALFORMED: Rejected = Rejected::Invalid("the token is no well-formed, signed JSON Web Token");
+const MALFORMED: Rejected = Rejected::Invalid("the token is not a well-formed, signed JSON Web Token");
 pub(super) const UNKNOWN_KEY: Rejected =
-    Rejected::Invalid("the token is not signed with a key that is known here");
+    Rejected::Invalid("the token is not signed with any of the configured keys");
 
-/// Header and claims of a token as it states them. Nothing is verified.
+/// Decodes a token's header and claims without verifying anything.
 pub fn inspect(token: &str) -> Option<Value> {
-    let token = jsonwebtoken::dangerous::insecure_decode::<Value>(bare(token)).ok()?;
+    let token = jsonwebtoken::dangerous::insecure_decode::<Value>(strip_wrapping(token)).ok()?;
     Some(json!({ "header": token.header, "claims": token.claims }))
 }
 
-/// Strips what people copy along with a token: the HTTP header and its scheme, the prefix of Pulsar's `authParams`, and quotes.
-pub(super) fn bare(text: &str) -> &str {
+/// Strips the text that is often copied along with a token: the HTTP header name and scheme, the prefix of
+/// Pulsar's `authParams`, and quotes.
+pub(super) fn strip_wrapping(text: &str) -> &str {
     let mut token = text.trim();
     token = token.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(token);
     for prefix in ["authorization:", "bearer ", "token:"] {
@@ -48,8 +49,8 @@ pub(super) fn bare(text: &str) -> &str {
 
 pub(super) struct Tokens {
     config: TokenConfig,
-    files: Vec<FromFiles<Arc<[Key]>, ConfigError>>,
-    published: Option<Arc<Published>>,
+    files: Vec<Reloadable<Arc<[Key]>, ConfigError>>,
+    published: Option<Arc<KeySetCache>>,
     clock: SharedClock,
 }
 
@@ -63,49 +64,51 @@ impl Tokens {
         signatures::install();
         let mut files = Vec::new();
         for path in &config.secrets {
-            files.push(follow(path, |file| Ok(vec![keys::secret(file)?]))?);
+            files.push(load_key_file(path, |file| Ok(vec![keys::secret(file)?]))?);
         }
         for path in &config.public_keys {
             let allowed = config.algorithms.clone();
-            files.push(follow(path, move |file| keys::public(file, &allowed))?);
+            files.push(load_key_file(path, move |file| keys::public(file, &allowed))?);
         }
         let mut published = None;
         match &config.key_set {
             Some(url) if url.contains("://") => {
-                published = Some(Arc::new(Published::new(url, clock.clone())?))
+                published = Some(Arc::new(KeySetCache::new(url, clock.clone())?))
             }
-            Some(path) => files.push(follow(Path::new(path), key_set::parse_file)?),
+            Some(path) => files.push(load_key_file(Path::new(path), key_set::parse_file)?),
             None => {}
         }
         Ok(Self { config, files, published, clock })
     }
 
-    /// Tries the keys in files, then the provider's. Signatures are checked on a thread, under a permit of `checks`. Cancel-safe.
+    /// Verifies a token with the keys from files, and then with the identity provider's keys. Signatures are
+    /// checked on a blocking thread, under a permit of `checks`. Cancel-safe.
     pub(super) async fn verify(
         self: &Arc<Self>,
         token: &str,
         checks: &Arc<Semaphore>,
     ) -> Result<Identity, Rejected> {
-        // Clients send the contents of their token file as they find them.
-        let token = Arc::new(self.parse(bare(token))?);
+        // Clients send the contents of their token file unmodified.
+        let token = Arc::new(self.parse(strip_wrapping(token))?);
         if !self.files.is_empty() {
             let (this, token) = (self.clone(), token.clone());
             let with_files = move || {
-                let sets: Vec<_> = this.files.iter().map(FromFiles::current).collect();
+                let sets: Vec<_> = this.files.iter().map(Reloadable::current).collect();
                 this.verify_with(&token, &sets, None)
             };
-            let outcome = on_a_thread(checks, with_files).await?;
+            let outcome = run_blocking(checks, with_files).await?;
             if outcome != Err(UNKNOWN_KEY) {
                 return outcome;
             }
         }
-        // A provider publishes no secrets, so its outage must not delay the refusal of a token that is signed with one.
+        // A provider never publishes HMAC secrets, so a provider outage must not delay the rejection of an
+        // HMAC token.
         let is_public = token.header.alg.family() != AlgorithmFamily::Hmac;
         let published = self.published.as_ref().filter(|_| is_public).ok_or(UNKNOWN_KEY)?;
         let with_published = |set: ProviderKeys| {
             let (this, token) = (self.clone(), token.clone());
             let verify = move || this.verify_with(&token, &[set.keys], set.issuer.as_deref());
-            async move { on_a_thread(checks, verify).await? }
+            async move { run_blocking(checks, verify).await? }
         };
         published.verify(with_published).await
     }
@@ -140,12 +143,14 @@ impl Tokens {
                 Ok(token) => self.identity(token.claims),
                 Err(ErrorKind::InvalidSignature) => continue,
                 Err(ErrorKind::InvalidAudience) => {
-                    Err(Rejected::Invalid("the token is for another audience"))
+                    Err(Rejected::Invalid("the token is for another audience; see --auth-token-audience"))
                 }
-                Err(ErrorKind::InvalidIssuer) => Err(Rejected::Invalid("the token is of another issuer")),
-                Err(ErrorKind::MissingRequiredClaim(_)) => {
-                    Err(Rejected::Invalid("the token lacks its audience or its issuer"))
+                Err(ErrorKind::InvalidIssuer) => {
+                    Err(Rejected::Invalid("the token is from another issuer; see --auth-token-issuer"))
                 }
+                Err(ErrorKind::MissingRequiredClaim(_)) => Err(Rejected::Invalid(
+                    "the token is missing its required audience (aud) or issuer (iss) claim",
+                )),
                 Err(_) => Err(MALFORMED),
             };
         }
@@ -154,7 +159,8 @@ impl Tokens {
 
     fn validation(&self, algorithm: Algorithm, discovered_issuer: Option<&str>) -> Validation {
         let mut validation = Validation::new(algorithm);
-        // Times are compared with our own clock, and Pulsar's tokens need not expire.
+        // `identity` checks the times against the injected clock, and Pulsar's tokens need not have an expiry
+        // time.
         validation.validate_exp = false;
         validation.required_spec_claims.clear();
         validation.validate_aud = self.config.audience.is_some();
@@ -176,25 +182,28 @@ impl Tokens {
         if expires_ms.is_some_and(|end| end <= now_ms) {
             return Err(Rejected::Invalid("the token has expired"));
         }
-        if claims.get("nbf").map(ms).transpose()?.is_some_and(|begin| begin > now_ms + AHEAD_MS) {
+        if claims.get("nbf").map(ms).transpose()?.is_some_and(|begin| begin > now_ms + NOT_BEFORE_LEEWAY_MS) {
             return Err(Rejected::Invalid("the token is not valid yet"));
         }
         let role = claims.get(&self.config.role_claim).and_then(|role| role.get(0).unwrap_or(role).as_str());
         Ok(Identity {
-            role: role.ok_or(Rejected::Invalid("the token names no role"))?.to_owned(),
+            role: role
+                .ok_or(Rejected::Invalid("the token has no role claim; see --auth-token-claim"))?
+                .to_owned(),
             expires_ms,
         })
     }
 }
 
-fn follow(
+fn load_key_file(
     path: &Path,
     parse: impl Fn(&File) -> Result<Vec<Key>, ConfigError> + Send + Sync + 'static,
-) -> Result<FromFiles<Arc<[Key]>, ConfigError>, ConfigError> {
-    FromFiles::load(vec![path.to_owned()], move |files| parse(&files[0]).map(Arc::from))
+) -> Result<Reloadable<Arc<[Key]>, ConfigError>, ConfigError> {
+    Reloadable::load(vec![path.to_owned()], move |files| parse(&files[0]).map(Arc::from))
 }
 
-/// Each name once: of two, the issuer may have checked the other one.
+/// A token's claims. Duplicate claim names are rejected, because the issuer may have validated the other
+/// value.
 struct Claims(Map<String, Value>);
 
 impl<'de> Deserialize<'de> for Claims {
@@ -213,7 +222,7 @@ impl<'de> Visitor<'de> for Claims {
     fn visit_map<A: MapAccess<'de>>(mut self, mut claims: A) -> Result<Self, A::Error> {
         while let Some((name, value)) = claims.next_entry()? {
             if self.0.insert(name, value).is_some() {
-                return Err(A::Error::custom("a claim stands twice"));
+                return Err(A::Error::custom("a claim appears twice"));
             }
         }
         Ok(self)

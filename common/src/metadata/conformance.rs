@@ -1,4 +1,4 @@
-//! The contract of metadata stores as tests, run for each implementation.
+//! Tests the contract of [`MetadataStore`]. The same checks run against every implementation.
 
 use super::{Expect, MetadataError, MetadataStore, Op, SharedMetadata, Version, WatchEvent};
 use bytes::Bytes;
@@ -19,19 +19,20 @@ fn conflict<T>(key: &str) -> super::Result<T> {
     Err(MetadataError::Conflict { key: key.into() })
 }
 
-/// Runs every check, each on a store of its own.
+/// Runs every conformance check, each on a new store.
 ///
 /// # Panics
-/// When the store does not conform.
+///
+/// Panics if the store violates the contract.
 pub async fn run_all<S: MetadataStore>(make: impl AsyncFn() -> Arc<S>) {
     no_two_changes_have_the_same_version(make().await).await;
-    who_knew_a_key_before_it_was_made_anew_cannot_change_it(make().await).await;
-    expectations_are_kept(make().await).await;
+    an_old_version_cannot_change_a_recreated_key(make().await).await;
+    expectations_are_enforced(make().await).await;
     keys_are_paths(make().await).await;
     children_and_scans_are_sorted_and_complete(make().await).await;
     a_transaction_is_all_or_nothing(make().await).await;
     sequences_never_repeat(make().await).await;
-    watches_tell_changes_in_order(make().await).await;
+    watches_report_changes_in_order(make().await).await;
     a_watch_left_unread_ends_in_a_resync(make().await).await;
     ephemeral_keys_end_with_their_lease(make().await).await;
     a_put_without_a_lease_makes_an_ephemeral_key_persistent(make().await).await;
@@ -53,9 +54,10 @@ async fn no_two_changes_have_the_same_version(store: SharedMetadata) {
     assert!(first < second && second < third, "{first:?} {second:?} {third:?}");
 }
 
-/// A broker that slept through the deletion of a topic and its new beginning holds the version of a list of ledgers that is
-/// gone; were versions counted for each key, it could write that list over the new one.
-async fn who_knew_a_key_before_it_was_made_anew_cannot_change_it(store: SharedMetadata) {
+/// Checks that versions are not reused when a key is recreated. A broker that was paused while a topic was
+/// deleted and recreated still holds the old version. If versions were counted per key, it could overwrite
+/// the new ledger list.
+async fn an_old_version_cannot_change_a_recreated_key(store: SharedMetadata) {
     let mut known = Vec::new();
     for value in ["1", "2", "3"] {
         known.push(store.put("/a", bytes(value), Expect::Any).await.expect("put"));
@@ -69,7 +71,7 @@ async fn who_knew_a_key_before_it_was_made_anew_cannot_change_it(store: SharedMe
     }
 }
 
-async fn expectations_are_kept(store: SharedMetadata) {
+async fn expectations_are_enforced(store: SharedMetadata) {
     for impossible in [0, 1, u64::MAX] {
         let refused = store.put("/a", bytes("1"), Expect::Version(Version(impossible))).await;
         assert_eq!(refused, conflict("/a"));
@@ -133,7 +135,7 @@ async fn sequences_never_repeat(store: SharedMetadata) {
     }
 }
 
-async fn watches_tell_changes_in_order(store: SharedMetadata) {
+async fn watches_report_changes_in_order(store: SharedMetadata) {
     let mut watch = store.watch("/w/");
     store.put("/other", bytes("1"), Expect::Any).await.expect("put");
     let first = store.put("/w/a", bytes("1"), Expect::Any).await.expect("put");
@@ -147,8 +149,9 @@ async fn watches_tell_changes_in_order(store: SharedMetadata) {
     assert_eq!(watch.next().await, Some(changed(third, true)));
 }
 
-/// Only the bound and the announcement are promised, not how many events precede it. A store that is told of changes later
-/// than it makes them may be so late that the watch is read before much has come: then there are more changes.
+/// Checks that an unread watch overflows with a `Resync`. The contract does not fix how many events precede
+/// it. A store that delivers events asynchronously may not have filled the watch when it is read, so the
+/// check repeats with more changes.
 async fn a_watch_left_unread_ends_in_a_resync(store: SharedMetadata) {
     const CHANGES: usize = 3000;
     const ROUNDS: usize = 10;
@@ -175,10 +178,10 @@ async fn a_watch_left_unread_ends_in_a_resync(store: SharedMetadata) {
     }
     assert!(resynced, "a watch must not buffer without bound");
     let listed = store.scan("/w/", None, CHANGES + 2).await.expect("scan");
-    assert_eq!(listed.len(), CHANGES + 1, "listing after the resync shows all");
+    assert_eq!(listed.len(), CHANGES + 1, "a listing after the resync must show all keys");
     let version = store.put("/w/0", bytes("2"), Expect::Any).await.expect("put");
     let later = WatchEvent::Changed { key: "/w/0".into(), version, created: false };
-    // A store that is told of changes later than it makes them may have had to drop that one, too: then it says so again.
+    // A store that delivers events asynchronously may drop this event too, and then sends another `Resync`.
     loop {
         match watch.next().await.expect("an event") {
             event if event == later => break,

@@ -1,13 +1,14 @@
-//! Leases: what ephemeral keys live by.
+//! Defines leases, which determine how long ephemeral keys exist.
 
 use std::fmt;
 use tokio::sync::watch;
 
-/// Names a lease within its store.
+/// The id of a lease within its store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// A lease that its store keeps alive. Dropping it gives up the lease and removes its keys soon.
+/// A lease that its store keeps alive. Dropping it revokes the lease in the background, which deletes its
+/// keys.
 pub struct Lease {
     id: LeaseId,
     lost: watch::Receiver<bool>,
@@ -15,7 +16,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// For implementations of a store: `lost` turns true when the lease has ended, `on_drop` gives it up.
+    /// Creates a lease handle in a store implementation. `lost` becomes true when the lease has ended, and
+    /// `on_drop` revokes it.
     pub fn new(
         id: LeaseId,
         lost: watch::Receiver<bool>,
@@ -24,22 +26,23 @@ impl Lease {
         Self { id, lost, on_drop: Some(Box::new(on_drop)) }
     }
 
-    /// Its name, for [`put_ephemeral`](super::MetadataStore::put_ephemeral).
+    /// Returns the id to pass to [`put_ephemeral`](super::MetadataStore::put_ephemeral).
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// Gives up the lease and returns once its keys are gone. Dropped half-way, it still gives up.
+    /// Revokes the lease and returns once its keys are deleted. The lease is still revoked if the future is
+    /// dropped.
     pub async fn revoke(mut self) {
-        if let Some(give_up) = self.on_drop.take() {
-            give_up();
+        if let Some(revoke) = self.on_drop.take() {
+            revoke();
         }
         self.lost().await;
     }
 
     /// Resolves once the lease has ended, for whatever reason. Cancel-safe.
     pub async fn lost(&self) {
-        // An error means that the store itself is gone, and the lease with it.
+        // An error means that the store has been dropped, which also ends the lease.
         let _ = self.lost.clone().wait_for(|lost| *lost).await;
     }
 }
@@ -52,8 +55,8 @@ impl fmt::Debug for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Some(give_up) = self.on_drop.take() {
-            give_up();
+        if let Some(revoke) = self.on_drop.take() {
+            revoke();
         }
     }
 }

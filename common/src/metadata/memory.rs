@@ -1,4 +1,4 @@
-//! A store in memory, for simulation and tests.
+//! Implements an in-memory metadata store for simulations and tests.
 
 use super::lease::{Lease, LeaseId};
 use super::ops::{Op, Value, Version};
@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Keeps everything in memory. Clones share it. Leases end only when dropped, or by [`expire`](Self::expire).
+/// An in-memory metadata store. Clones share the same data. Leases end only when they are dropped or through
+/// [`expire`](Self::expire).
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     inner: Arc<Inner>,
@@ -36,7 +37,8 @@ impl Inner {
         self.state.lock()
     }
 
-    /// Watchers are told under the state's lock, so that they hear changes in their order.
+    /// Applies changes and notifies watchers. Both happen under the state lock, so that watchers receive the
+    /// changes in order.
     fn apply(&self, state: &mut State, changes: Vec<Change>) {
         let events = state.tree.apply(changes);
         self.watchers.notify(&events);
@@ -53,17 +55,17 @@ impl Inner {
 }
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many watches a change of the key is sent to.
+    /// Returns the number of active watches that would receive a change of `key`.
     pub fn watches_of(&self, key: &str) -> usize {
         self.inner.watchers.of(key)
     }
 
-    /// Ends a lease as if its holder had been silent for too long.
+    /// Ends a lease as if its holder had failed to renew it.
     pub fn expire(&self, lease: LeaseId) {
         self.inner.end_lease(lease);
     }

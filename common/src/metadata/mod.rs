@@ -1,8 +1,9 @@
-//! The metadata store: who owns which bundle, which ledgers a topic has, on which bookies a ledger lies.
+//! Defines the metadata store, which records bundle ownership, the ledgers of each topic, and the bookies of
+//! each ledger.
 //!
-//! Called by every role through `dyn MetadataStore`. Never interprets a value, and never takes "cannot read"
-//! for "does not exist". The model is etcd's with Pulsar's keys: keys are paths, each change has a version of
-//! its own, ephemeral keys live as long as a lease.
+//! Every role calls it through `dyn MetadataStore`. The store never interprets a value, and never reports a
+//! failed read as a missing key. The data model is etcd's, with Pulsar's keys: keys are paths, each change
+//! has a unique version, and ephemeral keys live as long as their lease.
 
 mod embedded;
 mod error;
@@ -37,16 +38,18 @@ pub type Result<T> = std::result::Result<T, MetadataError>;
 
 /// A consistent, versioned map from paths to bytes.
 ///
-/// Every operation is atomic and, once it has returned, durable and visible to all later reads. Dropping a future
-/// leaves it unknown whether a write happened: read before trying again.
+/// Every operation is atomic and, once it has returned, durable and visible to all later reads. If a write's
+/// future is dropped, the write may or may not have happened, so read before retrying.
 pub trait MetadataStore: Send + Sync + 'static {
-    /// The value of a key, or `None` when the store knows that there is none.
+    /// Returns the value of a key, or `None` if the key certainly does not exist.
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Value>>>;
 
-    /// The first path component below `key` of every key there, sorted, each once.
+    /// Returns the sorted, distinct names of the direct children of `key`, including children that exist only
+    /// as a prefix of deeper keys.
     fn children<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Vec<String>>>;
 
-    /// Up to `limit` keys that start with `prefix` and lie after `start_after`, in key order, with their values.
+    /// Returns up to `limit` keys that start with `prefix` and sort after `start_after`, in key order, with
+    /// their values.
     fn scan<'a>(
         &'a self,
         prefix: &'a str,
@@ -54,26 +57,29 @@ pub trait MetadataStore: Send + Sync + 'static {
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<(String, Value)>>>;
 
-    /// Applies all operations, or none. A failed expectation is [`MetadataError::Conflict`] with the first key that
-    /// failed. Gives the new version of each put, in order, and `None` for the others. No key may occur twice.
+    /// Applies all operations atomically, or none of them. No key may occur twice.
+    ///
+    /// Returns one element per operation: the new version for a put, and `None` otherwise. A failed
+    /// expectation returns [`MetadataError::Conflict`] with the first key that failed.
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>>;
 
-    /// A number that no other caller gets: how often this was called for `parent` before. The key is for this
-    /// alone and is never deleted. In etcd it is the count of its puts, as Pulsar does for sequential keys.
+    /// Returns a unique sequence number, which is the number of earlier calls for `parent`. The key must be
+    /// used for nothing else and never be deleted. In etcd the number is the key's count of puts, as with
+    /// Pulsar's sequential keys.
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>>;
 
-    /// Changes below a prefix from now on, in order. See [`Watch`].
+    /// Starts watching the changes to keys that start with `prefix`. See [`Watch`].
     fn watch(&self, prefix: &str) -> Watch;
 
-    /// A lease that is kept alive in the background until it is dropped or lost.
+    /// Grants a lease, which is kept alive in the background until it is dropped or lost.
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>>;
 
-    /// Writes a value. See [`Expect`] for what must hold before.
+    /// Writes a value if `expect` holds, and returns its new version.
     fn put<'a>(&'a self, key: &'a str, value: Bytes, expect: Expect) -> BoxFuture<'a, Result<Version>> {
         Box::pin(put_one(self.transact(vec![Op::Put { key: key.to_owned(), value, expect, lease: None }])))
     }
 
-    /// Writes a value that disappears with the lease.
+    /// Writes a value that is deleted when the lease ends.
     fn put_ephemeral<'a>(
         &'a self,
         key: &'a str,
@@ -89,7 +95,8 @@ pub trait MetadataStore: Send + Sync + 'static {
         }])))
     }
 
-    /// Removes a key. A missing key is [`MetadataError::NotFound`], or a conflict where a version was expected.
+    /// Deletes a key. A missing key returns [`MetadataError::NotFound`], or a conflict if a version was
+    /// expected.
     fn delete<'a>(&'a self, key: &'a str, expect: Expect) -> BoxFuture<'a, Result<()>> {
         Box::pin(
             async move { self.transact(vec![Op::Delete { key: key.to_owned(), expect }]).await.map(drop) },
@@ -101,12 +108,15 @@ async fn put_one(transaction: BoxFuture<'_, Result<Vec<Option<Version>>>>) -> Re
     version_of_put(transaction.await?.first())
 }
 
-/// What [`MetadataStore::transact`] answered at a put's place.
-pub fn version_of_put(answer: Option<&Option<Version>>) -> Result<Version> {
-    answer.copied().flatten().ok_or_else(|| MetadataError::Corrupt("a put gave no version".into()))
+/// Extracts the new version from a put's element in the result of [`MetadataStore::transact`].
+pub fn version_of_put(result: Option<&Option<Version>>) -> Result<Version> {
+    result
+        .copied()
+        .flatten()
+        .ok_or_else(|| MetadataError::Corrupt("the transaction returned no version for a put".into()))
 }
 
-/// Every lease that the operations name must be alive.
+/// Checks that every lease that the operations use is still alive.
 fn check_leases(ops: &[Op], alive: impl Fn(LeaseId) -> bool) -> Result<()> {
     let named = ops.iter().filter_map(|op| match op {
         Op::Put { lease, .. } => *lease,

@@ -1,17 +1,17 @@
-//! Values, versions, expectations and the operations of a transaction.
+//! Defines values, versions, expectations and the operations of a transaction.
 
 use super::lease::LeaseId;
 use bytes::Bytes;
 
-/// The change that gave a key its value: in etcd, the revision. No two changes share one, so a caller that
-/// knew a key before it was deleted and created again cannot overwrite the new one.
+/// The version of a key's value, which in etcd is the revision of its last change. Versions are never reused,
+/// so a caller that read a key before it was deleted and recreated cannot overwrite the new value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
-/// What must hold for an operation to be applied.
+/// The precondition of a metadata operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expect {
-    /// Nothing.
+    /// The operation has no precondition.
     Any,
     /// The key must not exist.
     Missing,
@@ -19,56 +19,56 @@ pub enum Expect {
     Version(Version),
 }
 
-/// What a key holds.
+/// The value of a key, with its version and lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// The bytes, as put.
+    /// The stored bytes.
     pub bytes: Bytes,
-    /// The version to expect when changing what was read.
+    /// The version to pass in [`Expect::Version`] for a conditional update of this value.
     pub version: Version,
-    /// The lease that an ephemeral key lives by.
+    /// The lease of an ephemeral key, or `None` for a persistent key.
     pub lease: Option<LeaseId>,
 }
 
 /// One operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum Op {
-    /// Write a value.
+    /// Writes a value.
     Put {
-        /// The key.
+        /// The key to write.
         key: String,
-        /// The new bytes.
+        /// The new value.
         value: Bytes,
-        /// What must hold.
+        /// The precondition for the write.
         expect: Expect,
-        /// The lease that the key is to live by, if any.
+        /// The lease that makes the key ephemeral, or `None` for a persistent key.
         lease: Option<LeaseId>,
     },
-    /// Remove a key, which must exist.
+    /// Deletes a key, which must exist.
     Delete {
-        /// The key.
+        /// The key to delete.
         key: String,
-        /// What must hold.
+        /// The precondition for the deletion.
         expect: Expect,
     },
-    /// Change nothing, but let the transaction fail unless the expectation holds.
+    /// Changes nothing, but fails the transaction unless the expectation holds.
     Check {
-        /// The key.
+        /// The key to check.
         key: String,
-        /// What must hold.
+        /// The condition that the key must meet.
         expect: Expect,
     },
 }
 
 impl Op {
-    /// The key the operation is about.
+    /// Returns the key that the operation applies to.
     pub fn key(&self) -> &str {
         match self {
             Op::Put { key, .. } | Op::Delete { key, .. } | Op::Check { key, .. } => key,
         }
     }
 
-    /// What must hold for it.
+    /// Returns the precondition of the operation.
     pub fn expect(&self) -> Expect {
         match self {
             Op::Put { expect, .. } | Op::Delete { expect, .. } | Op::Check { expect, .. } => *expect,

@@ -1,4 +1,5 @@
-//! The map itself, in memory: expectations, versions, children. Sans-IO; both local stores are built on it.
+//! Implements the in-memory key-value map with expectations, versions and child listing. It does no IO, and
+//! underlies both the in-memory and the embedded store.
 
 use super::error::MetadataError;
 use super::lease::LeaseId;
@@ -16,27 +17,28 @@ pub(super) struct Change {
     pub(super) value: Option<Value>,
 }
 
-/// What is planned but not applied yet: the new value of a key, or `None` for a removal.
+/// The changes that are planned but not yet applied: the new value of each key, or `None` for a removal.
 pub(super) type Pending = BTreeMap<String, Option<Value>>;
 
-/// Every key with its value.
+/// All keys of a store with their values.
 ///
-/// The latest version given is not stored: a tree that is read anew goes on after the latest one that a key
-/// still has. Callers that knew later ones have ended with the store.
+/// The last assigned version is not persisted. A reloaded tree continues after the highest version that a key
+/// still has. This is safe because callers that saw higher versions ran in the same process as the store and
+/// have exited.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     values: BTreeMap<String, Value>,
-    /// Versions up to this one were given to planned changes.
-    given: AtomicU64,
+    /// The last version that was assigned to a planned change.
+    last_version: AtomicU64,
 }
 
-/// A key is a path of non-empty components.
+/// Checks that a key is an absolute path with no empty component.
 pub(super) fn check_key(key: &str) -> Result<(), MetadataError> {
     let valid = key.len() > 1 && key.starts_with('/') && !key.ends_with('/') && !key.contains("//");
     if valid { Ok(()) } else { Err(MetadataError::InvalidKey(key.to_owned())) }
 }
 
-/// Every key of a transaction is a path, and occurs once.
+/// Checks that every key of a transaction is a valid path and occurs only once.
 pub(super) fn check_keys(ops: &[Op]) -> Result<(), MetadataError> {
     let mut seen = HashSet::with_capacity(ops.len());
     for op in ops {
@@ -48,7 +50,8 @@ pub(super) fn check_keys(ops: &[Op]) -> Result<(), MetadataError> {
     Ok(())
 }
 
-/// Why an operation cannot be applied to a key that has this version, or none.
+/// Returns the error for `op` if its precondition fails for a key with the version `found`. `None` means that
+/// the key does not exist.
 pub(super) fn mismatch(op: &Op, found: Option<Version>) -> Option<MetadataError> {
     let holds = match op.expect() {
         Expect::Any => true,
@@ -63,8 +66,8 @@ pub(super) fn mismatch(op: &Op, found: Option<Version>) -> Option<MetadataError>
     }
 }
 
-/// The number given last, as 8 bytes, big-endian. Older stores kept no value here: their version was the
-/// number.
+/// Returns the last sequence number that was issued, which is stored as 8 big-endian bytes. Files from older
+/// releases store no value, and the key's version is the number.
 fn sequence(last: &Value) -> u64 {
     last.bytes.as_ref().try_into().map_or(last.version.0, u64::from_be_bytes)
 }
@@ -72,16 +75,17 @@ fn sequence(last: &Value) -> u64 {
 /// Whether the changes of a failed write are in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// All of them.
+    /// The file contains all changes of the failed write.
     Written,
-    /// None of them.
+    /// The file contains none of the changes of the failed write.
     NotWritten,
-    /// The file holds neither state: it is another file.
+    /// The file matches neither the old nor the new state, so it was replaced or modified externally.
     Foreign,
 }
 
 impl Tree {
-    /// Compares a file with the state that readers saw, and with the `changes` that may have reached it.
+    /// Determines whether the `changes` of a failed write reached `file`, by comparing it with this tree,
+    /// which is the state before the write.
     pub(super) fn outcome(&self, file: &Tree, changes: &[Change]) -> Outcome {
         let changed: Pending =
             changes.iter().map(|change| (change.key.clone(), change.value.clone())).collect();
@@ -95,7 +99,7 @@ impl Tree {
         }
     }
 
-    /// Whether `file` holds every persistent key as it is with `pending` applied, and no other.
+    /// Returns whether `file` contains exactly the persistent keys of this tree with `pending` applied.
     fn is_stored_in(&self, file: &Tree, pending: &Pending) -> bool {
         let persistent = |value: &&Value| value.lease.is_none();
         let unchanged = self.values.iter().filter(|(key, _)| !pending.contains_key(*key));
@@ -111,7 +115,7 @@ impl Tree {
     }
 
     pub(super) fn insert(&mut self, key: String, value: Value) {
-        self.given.fetch_max(value.version.0, Ordering::Relaxed);
+        self.last_version.fetch_max(value.version.0, Ordering::Relaxed);
         self.values.insert(key, value);
     }
 
@@ -119,25 +123,25 @@ impl Tree {
         self.values.get(key)
     }
 
-    /// What a key holds once everything pending is applied.
+    /// Returns the value that a key has once `pending` is applied.
     fn value<'a>(&'a self, pending: &'a Pending, key: &str) -> Option<&'a Value> {
         pending.get(key).map_or_else(|| self.values.get(key), Option::as_ref)
     }
 
-    /// The version of a key once everything pending is applied.
+    /// Returns the version that a key has once `pending` is applied.
     fn version(&self, pending: &Pending, key: &str) -> Option<Version> {
         self.value(pending, key).map(|value| value.version)
     }
 
-    /// The changes that a transaction makes on top of what is pending, with the version of each put; nothing is
-    /// applied yet.
+    /// Checks a transaction on top of `pending`, and returns its changes and the version of each put without
+    /// applying them.
     pub(super) fn plan(
         &self,
         pending: &Pending,
         ops: Vec<Op>,
     ) -> Result<(Vec<Change>, Vec<Option<Version>>), MetadataError> {
         self.check(pending, &ops)?;
-        let version = Version(1 + self.given.fetch_add(1, Ordering::Relaxed));
+        let version = Version(1 + self.last_version.fetch_add(1, Ordering::Relaxed));
         let mut changes = Vec::with_capacity(ops.len());
         let mut versions = Vec::with_capacity(ops.len());
         for op in ops {
@@ -162,7 +166,8 @@ impl Tree {
         mismatches.next().map_or(Ok(()), Err)
     }
 
-    /// The change of [`next_sequence`](super::MetadataStore::next_sequence).
+    /// Plans the change for [`next_sequence`](super::MetadataStore::next_sequence), and returns it with the
+    /// new sequence number.
     pub(super) fn plan_sequence(
         &self,
         pending: &Pending,
@@ -175,7 +180,7 @@ impl Tree {
         Ok((changes, number))
     }
 
-    /// The removal of every key of a lease.
+    /// Plans the removal of every key that belongs to a lease.
     pub(super) fn plan_lease_end(&self, pending: &Pending, lease: LeaseId) -> Vec<Change> {
         let applied = self.values.iter().filter(|(key, _)| !pending.contains_key(*key));
         let planned = pending.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
@@ -183,7 +188,7 @@ impl Tree {
         keys.map(|(key, _)| Change { key: key.clone(), value: None }).collect()
     }
 
-    /// Applies planned changes and tells what watchers must hear.
+    /// Applies planned changes and returns the events to send to watchers.
     pub(super) fn apply(&mut self, changes: Vec<Change>) -> Vec<WatchEvent> {
         let mut events = Vec::with_capacity(changes.len());
         for Change { key, value } in changes {
@@ -202,7 +207,8 @@ impl Tree {
         events
     }
 
-    /// One look-up for each child: keys below a child are skipped.
+    /// Returns the sorted names of the direct children of `key`. Costs one lookup per child, because deeper
+    /// keys are skipped.
     pub(super) fn children(&self, key: &str) -> Vec<String> {
         let prefix = format!("{}/", key.trim_end_matches('/'));
         let mut names = Vec::new();
@@ -210,7 +216,7 @@ impl Tree {
         while let Some((found, _)) = self.values.range((from, Bound::Unbounded)).next() {
             let Some(rest) = found.strip_prefix(&prefix) else { break };
             let name = rest.split('/').next().unwrap_or(rest).to_owned();
-            // '0' follows '/' in ASCII: everything below the child lies before "<child>0".
+            // '0' follows '/' in ASCII, so all keys below the child sort before "<child>0".
             from = if rest.len() == name.len() {
                 Bound::Excluded(found.clone())
             } else {

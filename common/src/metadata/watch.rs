@@ -1,42 +1,44 @@
-//! Watching a prefix.
+//! Delivers the changes below a key prefix to watchers.
 
 use super::ops::Version;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-/// Events that may wait for a slow watcher; beyond it the watcher is told to list again, so memory stays bounded.
+/// Maximum number of events queued for one watcher. On overflow the watcher receives [`WatchEvent::Resync`],
+/// which keeps memory bounded.
 const EVENTS_MAX: usize = 1024;
 
 /// A change below a watched prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// A key was put.
+    /// A key was created or updated.
     Changed {
-        /// The key.
+        /// The key that was written.
         key: String,
-        /// Its version after the put.
+        /// The key's new version.
         version: Version,
-        /// Whether the put created it.
+        /// Whether the write created the key.
         created: bool,
     },
-    /// A key was removed, or its lease ended.
+    /// A key was deleted, either explicitly or because its lease ended.
     Deleted {
-        /// The key.
+        /// The key that was deleted.
         key: String,
     },
-    /// Events may be missing: list again what you watch.
+    /// Events may have been lost. The watcher must list the prefix again.
     Resync,
 }
 
-/// The changes below a prefix, in the order in which they happened. Ends when the store does.
+/// A stream of the changes below a prefix, in the order in which they happened. It ends when the store is
+/// closed.
 #[derive(Debug)]
 pub struct Watch {
     events: mpsc::Receiver<WatchEvent>,
 }
 
 impl Watch {
-    /// The next event; `None` when the store has gone. Cancel-safe.
+    /// Waits for the next event. Returns `None` once the store is closed. Cancel-safe.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         self.events.recv().await
     }
@@ -48,7 +50,7 @@ pub(super) struct Watchers {
     all: Mutex<Vec<Watcher>>,
 }
 
-/// The store's end of a [`Watch`].
+/// The sending side of a [`Watch`], held by the store.
 #[derive(Debug)]
 pub(super) struct Watcher {
     prefix: String,
@@ -59,7 +61,7 @@ impl Watchers {
     pub(super) fn add(&self, prefix: &str) -> Watch {
         let (watcher, watch) = Watcher::new(prefix);
         let mut all = self.all.lock();
-        // Without this, watches of a store that never changes would pile up.
+        // Dropped watches are removed here too, or they would accumulate in a store that never changes.
         all.retain(|watcher| !watcher.events.is_closed());
         all.push(watcher);
         watch
@@ -81,7 +83,7 @@ impl Watchers {
         all.retain(|watcher| !watcher.events.is_closed());
         for watcher in all.iter() {
             for event in events {
-                watcher.tell(event);
+                watcher.send(event);
             }
         }
     }
@@ -98,14 +100,15 @@ impl Watcher {
     }
 
     /// Resolves once the watch has been dropped.
-    pub(super) fn unheard(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub(super) fn dropped(&self) -> impl Future<Output = ()> + Send + 'static {
         let events = self.events.clone();
         async move { events.closed().await }
     }
 
-    /// The last free place takes a Resync instead of the event, and nothing more fits until the watcher
-    /// reads. So a Resync always stands where events were dropped.
-    pub(super) fn tell(&self, event: &WatchEvent) {
+    /// Sends an event if it matches the watch's prefix. The last free slot of the queue receives a `Resync`
+    /// instead, and further events are dropped until the watcher reads. Every gap in the events is therefore
+    /// marked by a `Resync`.
+    pub(super) fn send(&self, event: &WatchEvent) {
         let concerned = match event {
             WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key } => key.starts_with(&self.prefix),
             WatchEvent::Resync => true,

@@ -13,11 +13,11 @@ use tower::ServiceExt;
 
 use super::Link;
 
-/// The head of a stranger's request; the longest token fits.
+/// Maximum size of the request head on an unauthenticated connection. Fits the longest token.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// Serves until the peer leaves, or until the request that is under way at `stop` is answered. Handlers find `link` among the
-/// request's extensions.
+/// Serves HTTP/1 requests until the peer disconnects. Once `stop` resolves, finishes the request in progress
+/// and returns. Handlers find `link` in the request's extensions.
 pub async fn serve(
     connection: impl AsyncRead + AsyncWrite + Unpin + 'static,
     link: Link,
@@ -42,6 +42,6 @@ pub async fn serve(
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "an HTTP connection ended");
+        tracing::debug!(%error, "an HTTP connection ended with an error");
     }
 }

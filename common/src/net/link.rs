@@ -1,4 +1,4 @@
-//! What a server knows of a connection before its peer has said anything.
+//! Describes an incoming connection: the peer's address, encryption, certificate and authentication state.
 
 use std::time::Duration;
 
@@ -7,24 +7,25 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use super::tls::Certificate;
 use crate::shutdown::Signal;
 
-/// How long a peer has for its handshake and its credentials together.
+/// Timeout for a peer to complete both its handshake and its authentication.
 pub const ADMISSION_TIME: Duration = Duration::from_secs(10);
 
-/// See the module. Clones are admitted together.
+/// The transport-level properties of an incoming connection. Clones share the `admitted` signal.
 #[derive(Clone, Default)]
 pub struct Link {
     /// The peer's address.
     pub peer: String,
-    /// TLS or QUIC.
+    /// Whether the connection uses TLS or QUIC.
     pub is_encrypted: bool,
-    /// The peer's, verified.
+    /// The peer's verified client certificate, if it sent one.
     pub certificate: Option<Certificate>,
-    /// Given when the peer's credentials were accepted: the limits for strangers end.
+    /// The signal that is triggered once the peer is authenticated, which lifts the limits for
+    /// unauthenticated clients.
     pub admitted: Signal,
 }
 
 impl Link {
-    /// A connection without TLS.
+    /// Describes an unencrypted connection from `peer`.
     pub fn plain(peer: &str) -> Self {
         Self { peer: peer.to_owned(), ..Self::default() }
     }
@@ -34,7 +35,7 @@ impl Link {
         Self { is_encrypted: true, certificate, ..Self::plain(peer) }
     }
 
-    /// Resolves at the deadline if the peer was not admitted by then; otherwise never.
+    /// Resolves at the deadline if the peer has not authenticated by then. Otherwise never resolves.
     pub async fn overdue(&self, deadline: impl Future<Output = ()>) {
         deadline.await;
         if self.admitted.is_given() {

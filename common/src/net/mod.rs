@@ -1,4 +1,5 @@
-//! The network behind one trait: TCP, or pipes within the process. TLS and QUIC give the same kind of stream.
+//! Abstracts the network behind one trait, implemented by TCP and by in-process pipes. TLS and QUIC provide
+//! the same stream type.
 
 pub mod http;
 mod link;
@@ -11,8 +12,8 @@ pub use link::{ADMISSION_TIME, Link};
 pub use private::PrivateNetwork;
 
 use crate::clock::{Clock, SystemClock};
-use crate::open_files::{self, Peers, Refusals};
-use crate::runtime::Counted;
+use crate::open_files::{self, Peers, RejectionCounter};
+use crate::runtime::CountingReader;
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use std::io;
@@ -26,23 +27,25 @@ pub type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
 /// The writing half of a connection. Dropping it closes that direction.
 pub type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// An established connection in two halves, which wait for each other at most within TLS.
+/// An established connection, split into halves that can be used concurrently. Only the halves of a TLS
+/// connection share a lock.
 pub struct Stream {
-    /// What the peer sends.
+    /// The half that reads from the peer.
     pub reader: ReadHalf,
-    /// What goes to the peer; vectored writes reach the socket as such.
+    /// The half that writes to the peer. Vectored writes are passed through to the socket.
     pub writer: WriteHalf,
     /// The peer's address, for logs and statistics.
     pub peer: String,
 }
 
-/// A way to reach others and to be reached.
+/// A network that can open outgoing connections and listen for incoming ones.
 pub trait Network: Send + Sync + 'static {
-    /// Connects to `host:port`. Cancel-safe; no timeout of its own.
+    /// Connects to `host:port`. Cancel-safe. The caller must apply its own timeout.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
-    /// Listens on `address` for writers of entries; port 0 takes any free one.
+    /// Listens on `address` for peers of the class [`Peers::Bookies`]. Port 0 selects any free port.
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, Result<Box<dyn Listener>, BindError>>;
-    /// The same for other [`Peers`]: their connections are refused first when open files run out.
+    /// Listens like [`bind`](Self::bind) for the given class of [`Peers`], which decides how early
+    /// connections are rejected when file descriptors run low.
     fn bind_for(
         &self,
         address: SocketAddr,
@@ -52,56 +55,61 @@ pub trait Network: Send + Sync + 'static {
     }
 }
 
-/// An open port.
+/// A listening port that accepts connections.
 pub trait Listener: Send + Sync {
-    /// The next connection. Cancel-safe. After an error, which concerns the port or the network, the caller
-    /// pauses and goes on. Connections beyond the limit of open files are closed and logged.
+    /// Waits for the next connection. Cancel-safe. Connections beyond the limit of open files are closed and
+    /// logged. An error concerns the port or the network, and the caller should retry after a delay.
     fn accept(&self) -> BoxFuture<'_, io::Result<Stream>>;
-    /// The address listened on, with the real port.
+    /// Returns the address that the listener is bound to, with the actual port.
     fn local_addr(&self) -> SocketAddr;
 }
 
-/// A port could not be opened.
+/// The error for a failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {source}; {}", advice(source))]
 pub struct BindError {
-    /// The address asked for.
+    /// The address that could not be bound.
     pub address: SocketAddr,
-    /// Why not.
+    /// The underlying IO error.
     pub source: io::Error,
 }
 
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "stop what uses the port, or choose another one (0 takes any free port)",
+        io::ErrorKind::AddrInUse => {
+            "stop the process that uses the port, or choose another one (0 selects any free port)"
+        }
         io::ErrorKind::PermissionDenied => {
-            "choose a port from 1024 on, or give the process the right to use this one"
+            "choose a port of 1024 or higher, or grant the process permission to bind this one"
         }
         io::ErrorKind::AddrNotAvailable => "bind to an address of this machine, or to 0.0.0.0",
         _ => "check the address",
     }
 }
 
-/// TCP with TCP_NODELAY and keep-alive.
+/// The TCP network. Connections use TCP_NODELAY and keep-alive.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct TcpNetwork;
 
-/// Connections that the kernel completes before they are accepted; a burst of reconnecting clients fits.
+/// Size of the kernel's queue of connections that have not been accepted yet. Fits a burst of reconnecting
+/// clients.
 const BACKLOG: i32 = 1024;
 
-/// What the kernel keeps for a client beyond what is on its way. It would keep megabytes for each that does not read, and they
-/// count against a container's memory.
+/// Maximum unsent data that the kernel buffers for a client (TCP_NOTSENT_LOWAT). Otherwise it would buffer
+/// megabytes for each client that does not read, which count against a container's memory.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
-/// Keep-alive: finds peers that vanished without closing. Asked after this silence …
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
-/// … this often …
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// … and given up after so many questions.
+/// Idle time before the first TCP keep-alive probe. The probes detect peers that vanished without closing the
+/// connection.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+/// Interval between TCP keep-alive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of unanswered TCP keep-alive probes after which the connection is closed.
 const KEEPALIVE_PROBES: u32 = 6;
 
-/// After an accept that failed for want of files or memory: the connection still waits, and the next try would fail too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff after an accept failed for lack of descriptors or memory. The connection is still queued, so an
+/// immediate retry would fail too.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Network for TcpNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
@@ -134,7 +142,7 @@ struct TcpAccept {
     local: SocketAddr,
     peers: Peers,
     clock: SystemClock,
-    refusals: Refusals,
+    rejections: RejectionCounter,
 }
 
 impl TcpAccept {
@@ -152,17 +160,24 @@ impl TcpAccept {
         socket.listen(BACKLOG)?;
         let listener = TcpListener::from_std(socket.into())?;
         let local = listener.local_addr()?;
-        Ok(Self { listener, local, peers, clock: SystemClock::default(), refusals: Refusals::default() })
+        Ok(Self {
+            listener,
+            local,
+            peers,
+            clock: SystemClock::default(),
+            rejections: RejectionCounter::default(),
+        })
     }
 
     fn refused(&self) {
-        if let Some(refused) = self.refusals.count(self.clock.now()) {
+        if let Some(refused) = self.rejections.count(self.clock.now()) {
             let allowed = open_files::limit();
             tracing::warn!(
                 port = self.local.port(),
                 refused,
                 open_files_max = allowed,
-                "connections are refused: the rest of the open files is kept for what must be stored; {}",
+                "rejecting new connections because the remaining file descriptors are reserved for \
+                 storage; {}",
                 open_files::ADVICE
             );
         }
@@ -177,15 +192,15 @@ impl Listener for TcpAccept {
                     Ok((tcp, _)) if !self.peers.admit(&tcp) => self.refused(),
                     Ok((tcp, peer)) => match stream(tcp, peer) {
                         Ok(stream) => {
-                            return Ok(Stream { reader: Box::new(Counted(stream.reader)), ..stream });
+                            return Ok(Stream { reader: Box::new(CountingReader(stream.reader)), ..stream });
                         }
-                        // It is gone again, as the probes of load balancers are.
+                        // The peer has already disconnected, as load balancer probes do.
                         Err(_) => continue,
                     },
                     Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) if is_exhausted(&error) => {
                         self.refused();
-                        self.clock.sleep(ACCEPT_PAUSE).await;
+                        self.clock.sleep(ACCEPT_BACKOFF).await;
                     }
                     Err(error) => return Err(error),
                 }
@@ -206,8 +221,8 @@ fn is_exhausted(error: &io::Error) -> bool {
 fn stream(tcp: TcpStream, peer: SocketAddr) -> io::Result<Stream> {
     tcp.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
-        .with_time(KEEPALIVE_AFTER)
-        .with_interval(KEEPALIVE_EVERY)
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_PROBES);
     socket2::SockRef::from(&tcp).set_tcp_keepalive(&keepalive)?;
     let (reader, writer) = tcp.into_split();
@@ -219,7 +234,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_in_use_says_what_to_do() {
+    async fn the_error_for_a_port_in_use_has_advice() {
         let address = "127.0.0.1:0".parse().expect("an address");
         let first = TcpNetwork.bind(address).await.expect("a free port");
         let error = TcpNetwork.bind(first.local_addr()).await.err().expect("the port is taken");

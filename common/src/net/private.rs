@@ -1,4 +1,5 @@
-//! A network within one process: pipes in memory, which take no system call and which no other process can dial.
+//! Implements an in-process network of memory pipes, which need no system calls and which other processes
+//! cannot connect to.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,10 +11,11 @@ use tokio::sync::mpsc;
 
 use super::{BACKLOG, BindError, Listener, Network, Stream};
 
-/// What a pipe holds: enough for a busy writer's turn, and still in the processor's cache when it is read.
+/// Capacity of one pipe, in bytes. It fits what a busy writer produces in one poll, and is small enough to
+/// stay in the CPU cache until it is read.
 const PIPE_BYTES: usize = 256 << 10;
 
-/// Numbers its ports itself, from 1 on. Hosts do not count.
+/// An in-process network. It assigns port numbers sequentially from 1, and ignores host names.
 #[derive(Default)]
 pub struct PrivateNetwork(Mutex<Vec<mpsc::Sender<Stream>>>);
 
@@ -33,7 +35,7 @@ impl Network for PrivateNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let port = self.port(address).ok_or(io::ErrorKind::ConnectionRefused)?;
-            // One for each direction, so that a dropped half closes that direction alone.
+            // Each direction has its own pipe, so that dropping one half closes only that direction.
             let (there, back) = (duplex(PIPE_BYTES), duplex(PIPE_BYTES));
             port.send(stream(there.1, back.0)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(stream(back.1, there.0))

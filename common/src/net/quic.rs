@@ -1,6 +1,6 @@
-//! QUIC: many streams over one connection, each of which is used as a TCP connection would be.
+//! Implements the QUIC transport, in which each stream of a connection is used like a TCP connection.
 //!
-//! A lost packet holds up only the streams that had bytes in it, and the client may change its address.
+//! A lost packet delays only the streams that had data in it, and the client may change its address.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -15,67 +15,70 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use super::tls::{TlsClient, TlsServer, server_name};
 use super::{BindError, Link, Stream};
 
-/// What a server's TLS must offer.
+/// The ALPN protocol name that a server's TLS configuration must offer for QUIC.
 pub const PROTOCOL: &[u8] = b"pulsar";
 
-/// Streams, and unread bytes, of a peer that was not admitted yet.
-const STRANGER: (u32, u32) = (1, 32 << 10);
-/// The same afterwards. Sixteen streams may be left unread before the others wait.
-const ADMITTED: (u32, u32) = (1024, 16 * STREAM_BYTES);
-/// Unread bytes of one stream.
+/// Maximum number of streams, and receive window in bytes, for an unauthenticated peer.
+const UNAUTHENTICATED_LIMITS: (u32, u32) = (1, 32 << 10);
+/// Maximum number of streams, and receive window in bytes, for an authenticated peer. Sixteen streams may be
+/// left unread before the others stall.
+const AUTHENTICATED_LIMITS: (u32, u32) = (1024, 16 * STREAM_BYTES);
+/// Receive window of one stream, in bytes.
 const STREAM_BYTES: u32 = 512 << 10;
-/// Handshakes that wait to be accepted.
+/// Maximum number of handshakes that wait to be accepted.
 const BACKLOG: usize = 1024;
-/// A third of the silence after which a connection is given up.
-const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Interval of keep-alive packets, which is a third of the idle timeout.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An open UDP port.
+/// A UDP port that accepts QUIC connections.
 pub struct Listener {
     endpoint: Endpoint,
     tls: Arc<TlsServer>,
 }
 
-/// A peer that has begun its handshake. Dropping it refuses the peer.
+/// An incoming QUIC connection whose handshake is not complete yet. Dropping it refuses the connection.
 pub struct Incoming {
     incoming: quinn::Incoming,
     tls: Arc<TlsServer>,
 }
 
-/// A connection at the server. It ends when this and all its streams are dropped.
+/// The server side of a QUIC connection. The connection closes when this value and all its streams are
+/// dropped.
 pub struct Accepted {
     connection: quinn::Connection,
-    /// For all its streams.
+    /// The peer's address, certificate and authentication state, which all streams of the connection share.
     pub link: Link,
 }
 
-/// A connection at the client.
+/// The client side of a QUIC connection.
 pub struct Dialled {
     endpoint: Endpoint,
     connection: quinn::Connection,
 }
 
 impl Listener {
-    /// `tls` offers [`PROTOCOL`].
+    /// Listens for QUIC connections on `address`. `tls` must offer [`PROTOCOL`].
     pub async fn bind(address: SocketAddr, tls: Arc<TlsServer>) -> Result<Self, BindError> {
         let endpoint = server_settings(&tls).await.and_then(|settings| Endpoint::server(settings, address));
         Ok(Self { endpoint: endpoint.map_err(|source| BindError { address, source })?, tls })
     }
 
-    /// The next peer that has shown that it receives at its address. `None`: the port has failed. Cancel-safe.
+    /// Waits for the next peer whose address has been validated. Returns `None` if the endpoint has failed.
+    /// Cancel-safe.
     pub async fn accept(&self) -> Option<Incoming> {
         loop {
             let incoming = self.endpoint.accept().await?;
             if incoming.remote_address_validated() {
                 return Some(Incoming { incoming, tls: self.tls.clone() });
             }
-            // Fails only for a validated address.
+            // `retry` asks the peer to prove its address, and fails only if the address is already validated.
             let _ = incoming.retry();
         }
     }
 }
 
 impl Incoming {
-    /// No timeout of its own.
+    /// Completes the QUIC handshake. The caller must apply its own timeout.
     pub async fn handshake(self) -> io::Result<Accepted> {
         let connection = self.incoming.accept_with(Arc::new(server_settings(&self.tls).await?))?.await?;
         let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer>>().ok());
@@ -85,12 +88,13 @@ impl Incoming {
 }
 
 impl Accepted {
-    /// The next stream; an error when the connection has ended. Cancel-safe.
+    /// Waits for the peer to open the next stream. Returns an error once the connection is closed.
+    /// Cancel-safe.
     pub async fn accept(&self) -> io::Result<Stream> {
         let widened = async {
             self.link.admitted.given().await;
-            self.connection.set_max_concurrent_bi_streams(ADMITTED.0.into());
-            self.connection.set_receive_window(ADMITTED.1.into());
+            self.connection.set_max_concurrent_bi_streams(AUTHENTICATED_LIMITS.0.into());
+            self.connection.set_receive_window(AUTHENTICATED_LIMITS.1.into());
             std::future::pending().await
         };
         tokio::select! {
@@ -99,14 +103,14 @@ impl Accepted {
         }
     }
 
-    /// Ends it with all its streams.
+    /// Closes the connection and all its streams.
     pub fn close(&self) {
         self.connection.close(0u32.into(), b"");
     }
 }
 
 impl Dialled {
-    /// Connects to `host:port`, whose certificate must be for that host.
+    /// Connects to `host:port`. The server's certificate must be valid for that host.
     pub async fn connect(address: &str, tls: &TlsClient) -> io::Result<Self> {
         let mut crypto = Arc::unwrap_or_clone(tls.0.current());
         crypto.alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -114,10 +118,11 @@ impl Dialled {
         let mut settings = quinn::ClientConfig::new(Arc::new(crypto));
         settings.transport_config(transport((0, u32::MAX)));
         let (settings, name) = (&settings, &server_name(address)?);
-        // All addresses at once: one at which nothing listens is silent.
+        // All resolved addresses are tried concurrently, because a UDP address without a listener gives no
+        // error.
         let dial = |server| {
             Box::pin(async move {
-                let endpoint = Endpoint::client(any_towards(server))?;
+                let endpoint = Endpoint::client(wildcard_address_for(server))?;
                 let connecting = endpoint.connect_with(settings.clone(), server, &name.to_str());
                 io::Result::Ok(Self { connection: connecting.map_err(io::Error::other)?.await?, endpoint })
             })
@@ -129,24 +134,25 @@ impl Dialled {
         Ok(select_ok(tries).await?.0)
     }
 
-    /// A new stream. Waits while the server allows no more.
+    /// Opens a new stream. Waits while the server's stream limit is reached.
     pub async fn open(&self) -> io::Result<Stream> {
         Ok(stream(&self.connection, self.connection.open_bi().await?))
     }
 
-    /// Goes on from another socket.
+    /// Moves the connection to another local socket.
     pub fn migrate(&self, socket: UdpSocket) -> io::Result<()> {
         self.endpoint.rebind(socket)
     }
 
-    /// Ends it, and waits until the server was told: no kernel does that for a process that exits.
+    /// Closes the connection and waits until the server has been notified. Unlike with TCP, the kernel does
+    /// not notify the peer when the process exits.
     pub async fn close(&self) {
         self.connection.close(0u32.into(), b"");
         self.endpoint.wait_idle().await;
     }
 }
 
-fn any_towards(server: SocketAddr) -> SocketAddr {
+fn wildcard_address_for(server: SocketAddr) -> SocketAddr {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     SocketAddr::new(any, 0)
@@ -156,9 +162,9 @@ async fn server_settings(tls: &Arc<TlsServer>) -> io::Result<quinn::ServerConfig
     let crypto = QuicServerConfig::try_from(tls.current().await?).map_err(io::Error::other)?;
     let mut settings = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     settings
-        .transport_config(transport(STRANGER))
+        .transport_config(transport(UNAUTHENTICATED_LIMITS))
         .max_incoming(BACKLOG)
-        .incoming_buffer_size(STRANGER.1.into());
+        .incoming_buffer_size(UNAUTHENTICATED_LIMITS.1.into());
     Ok(settings)
 }
 
@@ -170,7 +176,7 @@ fn transport((streams, bytes): (u32, u32)) -> Arc<TransportConfig> {
         .datagram_receive_buffer_size(None)
         .receive_window(bytes.into())
         .stream_receive_window(STREAM_BYTES.into())
-        .keep_alive_interval(Some(KEEPALIVE));
+        .keep_alive_interval(Some(KEEPALIVE_INTERVAL));
     Arc::new(transport)
 }
 

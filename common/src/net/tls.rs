@@ -1,6 +1,6 @@
 //! Upgrades established connections to TLS, for servers and clients. Certificates are read from files.
 //!
-//! Never falls back to plain text.
+//! A failed handshake never falls back to plain text.
 
 mod certificate;
 mod client;
@@ -22,47 +22,48 @@ use tokio_rustls::rustls::{self, ServerConfig};
 
 use self::files::OwnCertificate;
 use super::{Link, Stream};
-use crate::reloaded::{File, FromFiles};
+use crate::reloaded::{File, Reloadable};
 
-/// A server's TLS files. They are read for each handshake, so that replaced ones need no restart.
+/// The paths of a server's TLS files. They are reread for each handshake, so replacing one needs no restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// PEM file with the server's certificate and those between it and its authority.
+    /// Path of the PEM file with the server's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// PEM file with the certificate's private key.
+    /// Path of the PEM file with the certificate's private key.
     pub key: PathBuf,
-    /// PEM file with authorities of clients' certificates. Set: a client without a certificate of theirs is refused.
+    /// Path of the PEM file with the CAs for client certificates. If set, clients without a certificate from
+    /// one of these CAs are rejected.
     pub client_ca: Option<PathBuf>,
 }
 
-/// The files cannot be used.
+/// An error from loading TLS certificates or keys.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The file cannot be read, or holds a key that cannot work ([`io::ErrorKind::InvalidData`]).
+    /// A file cannot be read, or holds an unusable key or certificate ([`io::ErrorKind::InvalidData`]).
     #[error("cannot {} the TLS file {}: {source}", failed_action(source), path.display())]
     Read {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Not what it should be.
-    #[error("{} holds no {what} in PEM form ({source})", path.display())]
+    /// A file does not contain the expected PEM item.
+    #[error("{} holds no {what} in PEM format ({source})", path.display())]
     Pem {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What it should hold.
+        /// The kind of item that was expected, such as "certificate".
         what: &'static str,
-        /// Why not.
+        /// The error from the PEM parser.
         source: pem::Error,
     },
-    /// Certificate and key do not go together, or are of a kind that is not supported.
+    /// The certificate does not match the private key, or one of them is of an unsupported type.
     #[error(
         "the TLS certificate cannot be used: {0}; check that it belongs to the key and comes first in its file"
     )]
     Certificate(#[from] rustls::Error),
-    /// The authorities make no sense.
-    #[error("the TLS authorities of clients cannot be used: {0}")]
+    /// No client certificate verifier can be built from the configured CAs.
+    #[error("the CA certificates in --tls-client-ca cannot be used: {0}")]
     ClientCa(#[from] VerifierBuilderError),
 }
 
@@ -70,38 +71,40 @@ fn failed_action(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::InvalidData { "use" } else { "read" }
 }
 
-/// What differs between the ports of a server.
+/// The TLS options that differ between the ports of a server.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Offer {
-    /// Clients without a certificate are taken although there are authorities for them: they prove themselves later.
+    /// Whether clients without a certificate are accepted even though client CAs are configured. Such clients
+    /// authenticate by another method later.
     pub optional_certificates: bool,
-    /// The protocol to agree on (ALPN).
+    /// The application protocol to negotiate through ALPN.
     pub protocol: Option<&'static [u8]>,
 }
 
-/// Upgrades connections. Shared by all connections of a server.
-pub struct TlsServer(FromFiles<Arc<ServerConfig>, TlsError>);
+/// A TLS acceptor for established connections. All connections of a server port share one.
+pub struct TlsServer(Reloadable<Arc<ServerConfig>, TlsError>);
 
 impl TlsServer {
-    /// Reads the files; an error tells what to correct. Blocks for as long as the file system does.
+    /// Loads the TLS files with the default options. Blocks on file IO.
     pub fn load(config: TlsConfig) -> Result<Self, TlsError> {
         Self::offering(config, Offer::default())
     }
 
-    /// The same for a port that offers something else than the default.
+    /// Loads the TLS files like [`load`](Self::load), with port-specific options.
     pub fn offering(config: TlsConfig, offer: Offer) -> Result<Self, TlsError> {
         let TlsConfig { certificate, key, client_ca } = config;
         let paths = [certificate, key].into_iter().chain(client_ca).collect();
-        Ok(Self(FromFiles::load(paths, move |files| settings(files, offer))?))
+        Ok(Self(Reloadable::load(paths, move |files| settings(files, offer))?))
     }
 
-    /// Does the handshake as the server, on a connection whose peer begins it now. No timeout of its own; dropping it
-    /// closes the connection.
+    /// Performs the server side of the TLS handshake. The caller must apply its own timeout. Dropping the
+    /// future closes the connection.
     pub async fn accept(self: &Arc<Self>, stream: Stream) -> io::Result<Stream> {
         Ok(self.accept_link(stream).await?.0)
     }
 
-    /// The same, with what the handshake has shown of the peer.
+    /// Performs the handshake like [`accept`](Self::accept), and also returns a [`Link`] with the peer's
+    /// verified certificate.
     pub async fn accept_link(self: &Arc<Self>, stream: Stream) -> io::Result<(Stream, Link)> {
         let Stream { reader, writer, peer } = stream;
         let tls = TlsAcceptor::from(self.current().await?).accept(tokio::io::join(reader, writer)).await?;
@@ -112,12 +115,13 @@ impl TlsServer {
 
     pub(super) async fn current(self: &Arc<Self>) -> io::Result<Arc<ServerConfig>> {
         let this = self.clone();
-        // A panic in there has been reported by the panic hook.
+        // If the reload panics, the panic hook has already reported it.
         tokio::task::spawn_blocking(move || this.0.current()).await.map_err(io::Error::other)
     }
 }
 
-/// Of the server's certificate and key, and of the authorities of clients if there are any.
+/// Builds the server configuration from `files`: the certificate, the key, and optionally the client CAs, in
+/// that order.
 fn settings(files: &[File], offer: Offer) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = Arc::new(ring::default_provider());
     let versions =
@@ -155,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_cannot_be_used_say_why() {
+    fn unusable_files_are_rejected_with_the_reason() {
         let dir = tempfile::tempdir().expect("a directory");
         let config = written(dir.path(), None);
         let text = |config: &TlsConfig| TlsServer::load(config.clone()).err().expect("unusable").to_string();
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn files_replaced_one_after_the_other_count_once_they_fit() {
+    fn files_replaced_one_at_a_time_apply_once_they_match() {
         let dir = tempfile::tempdir().expect("a directory");
         let config = written(dir.path(), None);
         let server = TlsServer::load(config.clone()).expect("usable");

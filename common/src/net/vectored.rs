@@ -1,6 +1,6 @@
-//! Vectored writes: many slices of memory with each system call, none of them copied.
+//! Writes many buffers with each system call, without copying them.
 //!
-//! Called by the bookie's server, the ledger client and the broker.
+//! The bookie's server, the ledger client and the broker call this module.
 
 use std::io::{self, IoSlice};
 
@@ -8,13 +8,14 @@ use tokio::io::AsyncWriteExt;
 
 use super::WriteHalf;
 
-/// Linux takes no more in one call (`UIO_MAXIOV`).
+/// Maximum number of slices that Linux accepts in one call (`UIO_MAXIOV`).
 const SLICES_MAX: usize = 1024;
-/// A longer slice is written in pieces, so that other tasks can have their turns: the kernel would copy megabytes in one call to a
-/// peer that keeps up.
+/// Maximum number of bytes written from one slice in one call, so that other tasks can run in between.
+/// Otherwise the kernel could copy megabytes to a fast peer in a single call.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Writes as much as the socket takes at once, and shortens `slices` by it. They must hold a byte at least. Cancel-safe.
+/// Writes as much as the socket accepts in one call, advances `slices` past it, and returns the byte count.
+/// `slices` must contain at least one byte. Cancel-safe.
 pub async fn write_some(writer: &mut WriteHalf, slices: &mut &mut [IoSlice<'_>]) -> io::Result<usize> {
     let long = slices.iter().take(SLICES_MAX).position(|slice| slice.len() > PIECE_BYTES);
     let written = match long {
@@ -32,7 +33,7 @@ pub async fn write_some(writer: &mut WriteHalf, slices: &mut &mut [IoSlice<'_>])
     Ok(written)
 }
 
-/// Writes all slices, and what TLS may hold back of them.
+/// Writes all slices, and then flushes any data that TLS has buffered.
 pub async fn write_all(writer: &mut WriteHalf, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
     while !slices.is_empty() {
         if write_some(writer, &mut slices).await? >= PIECE_BYTES && !slices.is_empty() {
@@ -56,7 +57,7 @@ mod tests {
             write_all(&mut near, &mut parts.map(IoSlice::new)).await.expect("written");
         });
         let mut received = String::new();
-        far.read_to_string(&mut received).await.expect("all of it");
+        far.read_to_string(&mut received).await.expect("all data is received");
         writing.await.expect("no panic");
         assert_eq!(received, "abcdefghi");
     }

@@ -1,27 +1,32 @@
-//! When idle workers let requests gather instead of waking for each, as a network card coalesces interrupts.
+//! Decides when idle workers let requests accumulate instead of waking for each, as a network card coalesces
+//! interrupts.
 //!
-//! A wake-up with its system calls and its sync costs ten times as much as a small message, and disks allow only so many
-//! syncs a second. But clients that wait for each answer would only be slowed. So it is tried, and kept for as long as the
-//! same number of bytes a second arrives with it as without. Sans-IO: time and counts in, pauses out.
+//! A wake-up with its system calls and its sync costs ten times as much as a small message, and disks allow
+//! only a limited number of syncs per second. But coalescing only slows clients that wait for each response.
+//! It is therefore switched on as a trial, and stays on while the incoming byte rate is as high as without
+//! it. The module does no IO: it takes the time and counters, and returns pauses.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Over which a rate is measured.
+/// Length of the window over which the incoming rate is measured.
 const WINDOW: Duration = Duration::from_millis(50);
-/// With fewer, too little would gather.
+/// Minimum rate of socket reads for coalescing. At a lower rate, too few requests would accumulate in a
+/// pause.
 const READS_PER_SECOND_MIN: f64 = 2_500.0;
-/// Larger reads are worth their wake-up.
+/// Maximum average read size for coalescing. Larger reads justify their own wake-up.
 const READ_BYTES_MAX: u64 = 16 << 10;
-/// With a smaller share of the rate, clients wait for us. What is missing to 1 is the noise of a window.
+/// Minimum fraction of the previous byte rate that must remain with coalescing on. A lower rate means that
+/// clients are being slowed. The margin below 1 allows for measurement noise.
 const SHARE_MIN: f64 = 0.85;
-/// Coalescing lasts so long before the rate without it is measured again; longer each time.
+/// Range of the time for which coalescing stays on before the rate without it is measured again. The time
+/// grows after each successful trial.
 const SPAN: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3);
-/// After a try that slowed clients; longer each time.
+/// Range of the backoff after a trial that slowed clients. The backoff grows after each failed trial.
 const BACKOFF: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(15);
 const GROWTH: u32 = 4;
 
-/// From all clients, since the start.
+/// Total socket reads and bytes received from all clients since the process started.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Received {
     pub(super) reads: u64,
@@ -51,14 +56,14 @@ enum Mode {
     On { since: Sample, rate_before: f64 },
 }
 
-/// Shared by all workers, which pause until the same moment.
+/// The coalescing state machine. All workers share it, so that their pauses end at the same time.
 pub(super) struct Coalescing {
     pause: Duration,
     mode: Mode,
     window: Sample,
     span: Duration,
     backoff: Duration,
-    /// The end of the last pause, and what had arrived before it.
+    /// The end time of the last pause, and the counters when that pause began.
     paused: Sample,
 }
 
@@ -74,12 +79,13 @@ impl Coalescing {
         }
     }
 
-    /// How long a worker without tasks pauses before it looks at its sockets.
+    /// Returns how long a worker without tasks should pause before it polls its sockets.
     pub(super) fn on_idle(&mut self, now: Duration, received: Received) -> Duration {
         if now >= self.window.at + WINDOW {
             self.end_window(Sample { at: now, received });
         }
-        // No second pause before a socket was read: a worker that finds tasks after a pause has not looked at any.
+        // A new pause requires a socket read since the last one, because a worker that found tasks after a
+        // pause has not polled any socket yet.
         let has_read = received.reads > self.paused.received.reads;
         if matches!(self.mode, Mode::On { .. }) && has_read && now >= self.paused.at {
             self.paused = Sample { at: now + self.pause, received };
@@ -128,8 +134,8 @@ mod tests {
             self.machine.on_idle(self.now, self.received)
         }
 
-        /// Wake-ups a second under a client that sends `bytes` each `gap_us`; one that `waits` counts that from its last
-        /// answer.
+        /// Returns the wake-ups per second for a client that sends `bytes` every `gap_us`. With `waits`, the
+        /// gap starts at the previous response.
         fn serve(&mut self, gap_us: u64, bytes: u64, waits: bool) -> u64 {
             let (end, before) = (self.now + Duration::from_secs(SECONDS), self.received.reads);
             let mut next = self.now;

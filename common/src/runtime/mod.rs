@@ -1,4 +1,5 @@
-//! The threads of a process: its async runtime, and work that must not hold that up.
+//! Builds the process's async runtime, and runs CPU-heavy work on separate threads so that it does not block
+//! the runtime.
 
 mod coalescing;
 
@@ -16,18 +17,20 @@ use tokio::runtime::{Builder, Runtime};
 use self::coalescing::{Coalescing, Received};
 use crate::clock::{Clock, SystemClock};
 
-/// A tenth of a core when all are busy: background work goes on.
+/// Nice value of background threads. When all cores are busy they get about a tenth of a core, so background
+/// work still progresses.
 const BACKGROUND_NICE: i32 = 10;
 
 static READS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// How a runtime is built.
+/// The settings of the async runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
-    /// Worker threads. `None`: one for each core.
+    /// Number of worker threads, or `None` for one per core.
     pub threads: Option<NonZeroUsize>,
-    /// For how long the requests of a dense stream gather before they are served together. Zero: never.
+    /// Time for which idle workers let frequent small requests accumulate before serving them together. Zero
+    /// disables coalescing.
     pub coalescing: Duration,
 }
 
@@ -40,17 +43,21 @@ impl Settings {
         }
         if !self.coalescing.is_zero() {
             let (clock, machine) = (SystemClock::default(), Mutex::new(Coalescing::new(self.coalescing)));
-            builder.on_thread_park(move || rest(&machine, &clock));
+            builder.on_thread_park(move || pause_if_coalescing(&machine, &clock));
         }
         builder.enable_all().build()
     }
 }
 
-/// Called by a worker that has no task left, before it waits for sockets.
-#[expect(clippy::disallowed_methods, reason = "a packet would end any wait of the runtime's own")]
-fn rest(machine: &Mutex<Coalescing>, clock: &SystemClock) {
+/// Pauses the worker if requests are being coalesced. Called when a worker has no task left, before it waits
+/// for sockets.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the thread must sleep, because an incoming packet would end a wait inside the runtime"
+)]
+fn pause_if_coalescing(machine: &Mutex<Coalescing>, clock: &SystemClock) {
     let mut machine = machine.lock();
-    // Read under the lock: the machine must not see time or counts go back.
+    // The clock and counters are read under the lock, so that `Coalescing` never sees them decrease.
     let received = Received { reads: READS.load(Ordering::Relaxed), bytes: BYTES.load(Ordering::Relaxed) };
     let pause = machine.on_idle(clock.now(), received);
     drop(machine);
@@ -59,10 +66,11 @@ fn rest(machine: &Mutex<Coalescing>, clock: &SystemClock) {
     }
 }
 
-/// The reading half of an accepted connection. What arrives on all of them decides whether requests are coalesced.
-pub(crate) struct Counted<R>(pub(crate) R);
+/// A reader that counts the reads and bytes of an accepted connection. The totals over all connections decide
+/// whether requests are coalesced.
+pub(crate) struct CountingReader<R>(pub(crate) R);
 
-impl<R: AsyncRead + Unpin> AsyncRead for Counted<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for CountingReader<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -78,12 +86,14 @@ impl<R: AsyncRead + Unpin> AsyncRead for Counted<R> {
     }
 }
 
-/// Computes on a thread of low priority, which ends with it: a priority cannot be raised again. `None` when no thread can
-/// be started, or `work` panics. It must hold no lock that others need.
+/// Runs `work` on a new low-priority thread. The thread is not reused, because its priority cannot be raised
+/// again. Returns `None` if no thread can be started or `work` panics. `work` must not hold a lock that other
+/// threads need.
 pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, outcome) = tokio::sync::oneshot::channel();
     let run = move || {
-        // On Linux this is the calling thread's. Where it is refused the work is done all the same.
+        // On Linux this sets only the calling thread's priority. If it fails, the work runs at normal
+        // priority.
         let _ = rustix::process::setpriority_process(None, BACKGROUND_NICE);
 
         drop(done.send(work()));

@@ -1,45 +1,46 @@
-//! Memory that a direct write may be made from.
+//! Provides aligned buffers for direct IO.
 //!
-//! Safe code: a little more is allocated than asked for, and the bytes begin where the alignment is met. It must never
-//! hand out memory that moves while it is being written.
+//! The buffer needs no unsafe code: it allocates slightly more than requested and starts at the first aligned
+//! address. Its memory must never move while a write from it is in progress.
 
 use std::ops::{Deref, DerefMut};
 
-/// What a direct write needs of its offset, its length and its memory: the largest logical block of disks in use.
+/// The alignment that direct IO requires of offsets, lengths and buffers. It is the largest logical block
+/// size of common disks.
 pub const ALIGNMENT: usize = 4096;
 
 const _: () = assert!(ALIGNMENT.is_power_of_two());
 
-/// `length` rounded up to [`ALIGNMENT`].
+/// Rounds `length` up to a multiple of [`ALIGNMENT`].
 pub const fn align_up(length: u64) -> u64 {
     length.next_multiple_of(ALIGNMENT as u64)
 }
 
-/// Bytes whose first one lies at a multiple of [`ALIGNMENT`]. They stay where they are until the buffer grows beyond its
-/// capacity, also when the buffer itself is moved.
+/// A growable byte buffer that starts at a multiple of [`ALIGNMENT`]. The bytes keep their address until the
+/// buffer grows beyond its capacity, even if the buffer value is moved.
 #[derive(Debug, Default)]
 pub struct AlignedBuffer {
-    /// Never resized, so never moved: growing makes a new one.
+    /// The backing allocation. It is never resized, so it never moves. Growing allocates a new one.
     memory: Vec<u8>,
-    /// Where the aligned part begins.
+    /// Offset of the first aligned byte in `memory`.
     start: usize,
     len: usize,
 }
 
 impl AlignedBuffer {
-    /// An empty buffer for `capacity` bytes, rounded up to [`ALIGNMENT`].
+    /// Creates an empty buffer for `capacity` bytes, rounded up to [`ALIGNMENT`].
     pub fn with_capacity(capacity: usize) -> Self {
         let memory = vec![0; capacity.next_multiple_of(ALIGNMENT) + ALIGNMENT];
         let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
         AlignedBuffer { memory, start, len: 0 }
     }
 
-    /// Bytes that fit without growing; a multiple of [`ALIGNMENT`].
+    /// Returns the number of bytes that fit without growing, which is a multiple of [`ALIGNMENT`].
     pub fn capacity(&self) -> usize {
         self.memory.len().saturating_sub(ALIGNMENT)
     }
 
-    /// Appends `bytes`, growing when they do not fit.
+    /// Appends `bytes`, growing the buffer if needed.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         self.reserve(bytes.len());
         let at = self.start + self.len;
@@ -47,7 +48,7 @@ impl AlignedBuffer {
         self.len += bytes.len();
     }
 
-    /// Makes room for `additional` bytes more.
+    /// Reserves capacity for at least `additional` more bytes.
     pub fn reserve(&mut self, additional: usize) {
         let needed = self.len + additional;
         if needed > self.capacity() {
@@ -61,23 +62,23 @@ impl AlignedBuffer {
     /// Appends zeros up to the next multiple of [`ALIGNMENT`].
     pub fn pad(&mut self) {
         let padded = self.len.next_multiple_of(ALIGNMENT);
-        // The capacity is a multiple too, so that this never grows.
+        // The capacity is also a multiple of the alignment, so padding never grows the buffer.
         self.memory[self.start + self.len..self.start + padded].fill(0);
         self.len = padded;
     }
 
-    /// Forgets the bytes, keeps the memory.
+    /// Empties the buffer and keeps its capacity.
     pub fn clear(&mut self) {
         self.len = 0;
     }
 
-    /// Makes the buffer `len` bytes long, to be read into: what is in them is left over from before.
+    /// Sets the length to `len` without zeroing, for use as a read target. The added bytes hold stale data.
     pub fn resize_stale(&mut self, len: usize) {
         self.reserve(len.saturating_sub(self.len));
         self.len = len;
     }
 
-    /// Forgets all but the first `len` bytes.
+    /// Shortens the buffer to at most `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }

@@ -1,23 +1,27 @@
-//! Reads of sealed files through memory maps, which save the copy out of the page cache.
+//! Reads sealed files through memory maps, which avoids the copy out of the page cache.
 //!
-//! For the offline tools. A server must not use them: a page that fails after it was mapped ends the process.
+//! Only the offline tools use this module. A server must not, because an IO error on a mapped page kills the
+//! process.
 
-#![allow(unsafe_code, reason = "a file can be mapped in no other way")]
+#![allow(unsafe_code, reason = "mapping a file requires unsafe code")]
 
 use bytes::Bytes;
 use memmap2::{Advice, MmapOptions};
 
 use super::File;
 
-/// `length` bytes from `offset` of a file that nothing writes to any more. `None` if they cannot be mapped, the file ends
-/// before them, or the disk fails: then the caller reads them, and gets the error. Blocks.
+/// Maps `length` bytes at `offset` of a sealed file, which is never written again. Blocks until the pages are
+/// read.
+///
+/// Returns `None` if the bytes cannot be mapped, the file is too short, or the disk fails. The caller then
+/// reads them normally, which reports any error.
 pub fn map_sealed(file: &dyn File, offset: u64, length: usize) -> Option<Bytes> {
-    // SAFETY: the bytes must not change while they are mapped. A sealed file is neither written nor cut: a repair and a
-    // compaction write a new one, and unlinking leaves a map as it is.
+    // SAFETY: the bytes must not change while they are mapped. A sealed file is never written or truncated.
+    // Repair and compaction write a new file, and unlinking a file does not affect its mappings.
     let map = unsafe { MmapOptions::new().offset(offset).len(length).map(&file.descriptor()?) }.ok()?;
-    // Reads all pages now. Where touching one would raise SIGBUS, this fails instead.
+    // This reads all pages now, and returns an error where touching a page would raise SIGBUS.
     map.advise(Advice::PopulateRead).ok()?;
-    // The rest of a file's last page reads as zeros.
+    // The length must be checked, because the rest of a file's last page would read as zeros.
     (offset.checked_add(length as u64)? <= file.len().ok()?).then(|| Bytes::from_owner(map))
 }
 
@@ -26,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_cut_from_a_file_is_not_mapped() {
+    fn bytes_beyond_a_truncated_end_are_not_mapped() {
         let file = tempfile::tempfile().unwrap();
         let bytes: Vec<u8> = (0..=250).cycle().take(20_000).collect();
         file.write_all_at(&bytes, 0).unwrap();

@@ -1,7 +1,7 @@
-//! Files behind one trait, so that tests can fail a sync or lose what was not synced.
+//! Abstracts the file system behind one trait, so that tests can fail a sync or lose unsynced data.
 //!
-//! Called by the bookie from threads that may block. It must never retry a sync: after a failed one the kernel may have
-//! dropped the pages it could not write, and only the caller knows what that means.
+//! The bookie calls this module from threads that may block. It must never retry a sync. After a failed sync
+//! the kernel may have dropped the pages that it could not write, and only the caller knows the consequences.
 
 mod aligned;
 mod mapped;
@@ -21,72 +21,79 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes of the file system that holds a directory.
+/// The total and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Size of the file system.
+    /// Total size of the file system, in bytes.
     pub total: u64,
-    /// What an unprivileged process may still write; 0 also when hardly a file can be created any more.
+    /// Bytes that an unprivileged process may still write. This is also 0 when the file system is almost out
+    /// of inodes.
     pub free: u64,
 }
 
-/// Tells the file or directory at a path from any other that may come to stand there.
+/// The identity of a file or directory, which distinguishes it from another one that later has the same path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileId {
-    /// The file system.
+    /// The device number of the file system.
     pub device: u64,
-    /// The file's number there.
+    /// The inode number within that file system.
     pub inode: u64,
 }
 
-/// Whether something failed only because the file system, or what the process may use of it, is full.
+/// Returns whether an IO error means that the file system is full or the disk quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Held as long as this process uses a directory; dropping it gives the directory back.
+/// An exclusive lock on a data directory, which is released when dropped.
 pub trait DirLock: Send + Sync {}
 
 /// A file system. Every call blocks.
 pub trait Storage: Send + Sync + 'static {
-    /// Creates a new empty file for reading and writing; fails with `AlreadyExists`.
+    /// Creates an empty file for reading and writing. Fails with `AlreadyExists` if the path exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Like [`create`](Self::create), for reads and writes that go past the page cache (`O_DIRECT`) where the file
-    /// system can do that, and through it where it cannot ([`File::is_direct`] tells). In both cases the caller keeps
-    /// every offset, every length and every buffer at multiples of [`ALIGNMENT`]. Direct is not durable: syncs are
-    /// needed all the same.
+    /// Creates a file like [`create`](Self::create), with direct IO (`O_DIRECT`) if the file system supports
+    /// it. [`File::is_direct`] reports whether it does.
+    ///
+    /// In both cases the caller must align every offset, length and buffer to [`ALIGNMENT`]. Direct writes
+    /// are not durable until they are synced.
     fn create_direct(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.create(path)
     }
-    /// Opens an existing file like [`create_direct`](Self::create_direct).
+    /// Opens an existing file for direct IO, with the same rules as [`create_direct`](Self::create_direct).
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.open(path)
     }
-    /// Opens an existing file that is only read: works where nothing may be written. Writing to it may fail.
+    /// Opens an existing file for reading, which also works on a read-only file system. Writes to the file
+    /// may fail.
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.open(path)
     }
-    /// Opens an existing file that is only read, now and then and for a long time: one of very many. It stays readable
-    /// when it is [removed](Self::remove) here meanwhile.
+    /// Opens one of many long-lived files that are only read occasionally. The implementation may close the
+    /// descriptor between reads. The file stays readable after it is [removed](Self::remove) through this
+    /// storage.
     fn open_for_long(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.open(path)
     }
-    /// Like [`open_direct`](Self::open_direct), for a read that can be done otherwise: never waits for a descriptor.
+    /// Opens a file like [`open_direct`](Self::open_direct), but fails instead of waiting for a free
+    /// descriptor. Use it for reads that have a fallback.
     fn open_direct_at_once(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.open_direct(path)
     }
-    /// Names in a directory, sorted.
+    /// Returns the sorted names of the entries in a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Replaces `to` atomically. Durable only after [`sync_dir`](Self::sync_dir).
+    /// Renames a file, replacing `to` atomically. The rename is durable only after
+    /// [`sync_dir`](Self::sync_dir).
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Unlinks a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Whether something is there. "Cannot tell" is an error, never `false`.
+    /// Returns whether a file or directory exists at `path`. If that cannot be determined, returns an error
+    /// and never `false`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Identifies the file or directory at `path`; an error when there is none. Storage without identities
-    /// returns the same one for all.
+    /// Returns the identity of the file or directory at `path`, or an error if there is none. An
+    /// implementation without identities returns the same value for all paths.
     fn identity(&self, path: &Path) -> io::Result<FileId> {
         if self.exists(path)? { Ok(FileId::default()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
@@ -94,62 +101,67 @@ pub trait Storage: Send + Sync + 'static {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Makes creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Space of the file system that holds `dir`.
+    /// Returns the total and free space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
-    /// Takes an exclusive lock on the file `path` (created if missing); `WouldBlock` when another process holds it.
+    /// Takes an exclusive lock on the file `path`, creating it if it is missing. Fails with `WouldBlock` if
+    /// another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
 }
 
-/// An open file. Reads and writes are positional, so that it can be shared.
+/// An open file. Reads and writes take an offset, so threads can share the file.
 pub trait File: Send + Sync + 'static {
-    /// Fills `buffer` from `offset`; `UnexpectedEof` when the file ends before.
+    /// Fills `buffer` with the bytes at `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Bytes of a sealed file without a copy, where it was opened for that: see [`map_sealed`]. `None`: read them.
+    /// Returns bytes of a sealed file without copying, if the file was opened for that (see [`map_sealed`]).
+    /// If it returns `None`, the caller must read the bytes normally.
     fn view_sealed(&self, _offset: u64, _length: usize) -> Option<bytes::Bytes> {
         None
     }
 
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Writes all of `bytes` at `offset` and makes them durable, with what is needed to read them back (`RWF_DSYNC`).
-    /// Nothing is said about earlier writes. After an error nothing is known about these bytes.
+    /// Writes all of `bytes` at `offset` and makes them durable, along with the metadata needed to read them
+    /// back (`RWF_DSYNC`). Earlier writes are not necessarily synced. After an error, the state of these
+    /// bytes is unknown.
     fn write_durably_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(bytes, offset)?;
         self.sync_data()
     }
-    /// Makes everything written durable (fdatasync). After an error nothing about earlier writes is known.
+    /// Makes all written data durable (fdatasync). After an error, the state of the unsynced writes is
+    /// unknown.
     fn sync_data(&self) -> io::Result<()>;
-    /// The file's length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Whether the file has no bytes.
+    /// Returns whether the file's length is zero.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Bytes that the file takes of its file system (`st_blocks`): less than its length where it has holes, more where
-    /// space was reserved. Delayed allocation may show only after a sync.
+    /// Returns the disk space that the file occupies (`st_blocks`). This is less than its length if it has
+    /// holes, and more if space was reserved. Delayed allocation may show only after a sync.
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.len()
     }
-    /// Where the first blocks at or behind `offset` begin that were never written, be they reserved or not; the file's
-    /// length when all of them were, and where the file system does not tell.
+    /// Returns the offset of the first never-written block at or after `offset`, whether or not it is
+    /// preallocated. Returns the file's length if there is none, or if the file system does not report holes.
     fn first_hole(&self, _offset: u64) -> io::Result<u64> {
         self.len()
     }
     /// Reserves space so that the file is at least `length` bytes long; new bytes read as zero.
     fn allocate(&self, length: u64) -> io::Result<()>;
-    /// Cuts the file to `length` bytes.
+    /// Truncates the file to `length` bytes.
     fn truncate(&self, length: u64) -> io::Result<()>;
-    /// Tells that reads come in no order: each brings into the page cache what it asks for and nothing around it. A
-    /// hint: it cannot fail.
+    /// Advises the kernel that reads are random, which disables readahead. This is only a hint and cannot
+    /// fail.
     fn expect_random_reads(&self) {}
-    /// Tells that these bytes will be read soon: they begin to come into the page cache, and the caller does not wait for
-    /// them. A hint: it cannot fail.
+    /// Advises the kernel to prefetch these bytes into the page cache, without waiting for them. This is only
+    /// a hint and cannot fail.
     fn expect_read(&self, _bytes: Range<u64>) {}
-    /// Whether reads and writes go past the page cache.
+    /// Returns whether reads and writes bypass the page cache.
     fn is_direct(&self) -> bool {
         false
     }
-    /// The operating system's handle, for those who write without blocking. `None` in memory.
+    /// Returns the file descriptor, for callers that do asynchronous IO or map the file. Returns `None` for
+    /// an in-memory file.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }

@@ -1,4 +1,4 @@
-//! The machine's file system.
+//! Implements [`Storage`] on the operating system's file system.
 
 use super::{DirLock, File, FileId, Space, Storage};
 use rustix::fs::OFlags;
@@ -13,12 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Files of the operating system.
+/// The operating system's file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealStorage;
 
-/// With fewer inodes left a file system counts as full: what is free is for files that replace others.
-const FILES_MIN: u64 = 64;
+/// Number of free inodes below which a file system counts as full. The remaining inodes are reserved for
+/// files that replace others.
+const FREE_INODES_MIN: u64 = 64;
 
 fn create_new(path: &Path) -> io::Result<fs::File> {
     fs::File::options().read(true).write(true).create_new(true).open(path)
@@ -54,7 +55,10 @@ impl Storage for RealStorage {
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             names.push(name.into_string().map_err(|name| {
-                io::Error::new(io::ErrorKind::InvalidData, format!("a file name that is not UTF-8: {name:?}"))
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("the file name {name:?} is not valid UTF-8"),
+                )
             })?);
         }
         names.sort_unstable();
@@ -88,8 +92,8 @@ impl Storage for RealStorage {
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(dir)?;
-        // A file system that makes inodes as they are needed tells of none at all.
-        let takes_files = stat.f_files == 0 || stat.f_favail >= FILES_MIN;
+        // A file system that allocates inodes dynamically reports a total of zero.
+        let takes_files = stat.f_files == 0 || stat.f_favail >= FREE_INODES_MIN;
         let free = if takes_files { stat.f_bavail * stat.f_frsize } else { 0 };
         Ok(Space { total: stat.f_blocks * stat.f_frsize, free })
     }
@@ -101,7 +105,8 @@ impl Storage for RealStorage {
     }
 }
 
-/// The kernel drops the lock with the last descriptor, also when the process dies.
+/// A file that holds an `flock`. The kernel releases the lock when the last descriptor is closed, including
+/// when the process dies.
 struct FileLock {
     _file: fs::File,
 }
@@ -124,7 +129,7 @@ impl File for fs::File {
                     Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                     Ok(written) => written,
                     Err(Errno::INTR) => continue,
-                    // Nothing was written: a file system that knows no such flag.
+                    // The file system does not support `RWF_DSYNC`, and nothing was written.
                     Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
                         File::write_all_at(self, bytes, offset)?;
                         return fs::File::sync_data(self);
@@ -151,7 +156,7 @@ impl File for fs::File {
 
     fn first_hole(&self, offset: u64) -> io::Result<u64> {
         match rustix::fs::seek(self, rustix::fs::SeekFrom::Hole(offset)) {
-            // Behind the end, or a file system that does not tell.
+            // The offset is past the end of the file, or the file system does not report holes.
             Err(Errno::NXIO | Errno::INVAL) => File::len(self),
             found => Ok(found?),
         }
@@ -160,7 +165,8 @@ impl File for fs::File {
     fn allocate(&self, length: u64) -> io::Result<()> {
         use rustix::fs::{FallocateFlags, fallocate};
         match fallocate(self, FallocateFlags::empty(), 0, length) {
-            // Some file systems cannot reserve; growing the file keeps the meaning and loses only speed.
+            // Some file systems cannot preallocate. Extending the file has the same visible effect and is
+            // only slower.
             Err(Errno::OPNOTSUPP) if File::len(self)? < length => self.set_len(length),
             Err(Errno::OPNOTSUPP) => Ok(()),
             other => Ok(other?),
@@ -168,7 +174,7 @@ impl File for fs::File {
     }
 
     fn expect_random_reads(&self) {
-        // A file system without the advice reads ahead as it likes.
+        // If the file system ignores the advice, it only keeps reading ahead.
         let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::Random);
     }
 
@@ -186,7 +192,8 @@ impl File for fs::File {
     }
 }
 
-/// A file opened for direct access, which it loses for good where the file system turns out to refuse it.
+/// A file opened for direct IO. It falls back to the page cache permanently if the file system rejects direct
+/// IO.
 struct DirectFile {
     file: fs::File,
     direct: AtomicBool,
@@ -202,8 +209,9 @@ impl DirectFile {
         Ok(DirectFile { file, direct: AtomicBool::new(direct) })
     }
 
-    /// Does `access`, and does it again through the page cache when the file system took the flag but refuses the
-    /// access itself (blocks larger than [`ALIGNMENT`](super::ALIGNMENT)): a refused access has done nothing.
+    /// Runs `access`, and retries it through the page cache if the file system accepted `O_DIRECT` but
+    /// rejects the access. That happens with blocks larger than [`ALIGNMENT`](super::ALIGNMENT). Retrying is
+    /// safe, because a rejected access has no effect.
     fn access<T>(&self, mut access: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         match access() {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && self.is_direct() => {

@@ -1,9 +1,9 @@
-//! Storage that waits for file descriptors instead of failing.
+//! Wraps a storage so that it waits for file descriptors instead of failing.
 //!
-//! A process shares its limit of open files with all its connections. Running out of it is no fault of a
-//! disk, and passes. So an operation that needs a descriptor waits for one. Meanwhile files that are only
-//! read are closed, to be opened again when they are read, and some descriptors are reserved for what must
-//! become durable.
+//! Files share the process's descriptor limit with all connections. Reaching the limit is temporary and is
+//! not a disk fault, so an operation that needs a descriptor waits for one. Meanwhile read-only files are
+//! closed, to be reopened on their next read. A few descriptors are reserved for writes that must become
+//! durable.
 
 mod long;
 #[cfg(test)]
@@ -19,57 +19,61 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use self::long::{LongFile, LongFiles};
+use self::long::{CachedFile, DescriptorCache};
 use super::{DirLock, File, FileId, Space, Storage};
 use crate::open_files;
 
-/// Held for what must become durable: a journal segment, an entry log and a checkpoint with their directories, twice.
-const RESERVE: usize = 8;
+/// Number of descriptors reserved for durable writes. This is twice what a journal segment, an entry log, a
+/// checkpoint and their directories need.
+const RESERVED_DESCRIPTORS: usize = 8;
 
-/// Before another try: others close files and connections without telling.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Delay before retrying an open. Polling is needed, because other code closes files and connections without
+/// notification.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// More open files would not be noticeably faster.
-const LONG_FILES_MAX: usize = 4096;
+/// Maximum number of cached descriptors of read-only files. More would not make reads noticeably faster.
+const CACHED_DESCRIPTORS_MAX: usize = 4096;
 
-/// See the module. Clones share it.
+/// A storage wrapper that waits for a free file descriptor instead of failing, and caches the descriptors of
+/// read-only files. Clones share the same state.
 #[derive(Clone)]
 pub struct SparingStorage {
     below: Arc<dyn Storage>,
     shared: Arc<Shared>,
 }
 
-/// What a descriptor is wanted for.
+/// The purpose for which a file descriptor is needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Need {
-    /// To write: the reserve is for this.
+enum Purpose {
+    /// A write that must become durable. It may use the reserved descriptors.
     Durability,
-    /// To read.
+    /// A read, which must not use the reserved descriptors.
     Reading,
 }
 
 struct Shared {
     reserve: Mutex<Vec<fs::File>>,
-    long: LongFiles,
+    long: DescriptorCache,
 }
 
 impl SparingStorage {
-    /// Over `below`, within the limits of this process as they are now.
+    /// Wraps `below`, and sizes the descriptor cache from the process's current limit of open files.
     pub fn new(below: Arc<dyn Storage>) -> Self {
-        Self::with_long_files(below, open_files::kept_for_reading().min(LONG_FILES_MAX))
+        Self::with_long_files(below, open_files::kept_for_reading().min(CACHED_DESCRIPTORS_MAX))
     }
 
-    /// With at most `long_files_max` files open of those that are [opened for long](Storage::open_for_long).
+    /// Wraps `below`, and keeps at most `long_files_max` descriptors open for files from
+    /// [`Storage::open_for_long`].
     pub fn with_long_files(below: Arc<dyn Storage>, long_files_max: usize) -> Self {
-        let shared = Shared { reserve: Mutex::default(), long: LongFiles::new(long_files_max) };
+        let shared = Shared { reserve: Mutex::default(), long: DescriptorCache::new(long_files_max) };
         shared.refill();
         SparingStorage { below, shared: Arc::new(shared) }
     }
 }
 
 impl Shared {
-    /// Does what needs a descriptor, as soon as there is one. Blocks.
-    fn patiently<R>(&self, need: Need, mut open: impl FnMut() -> io::Result<R>) -> io::Result<R> {
+    /// Runs `open`, and retries it for as long as the process is out of file descriptors. Blocks.
+    fn with_descriptor<R>(&self, purpose: Purpose, mut open: impl FnMut() -> io::Result<R>) -> io::Result<R> {
         let mut waited = false;
         loop {
             match open() {
@@ -77,15 +81,16 @@ impl Shared {
                     if !std::mem::replace(&mut waited, true) {
                         tracing::warn!(
                             %error,
-                            "waiting for a free file descriptor; {}, or let fewer clients connect", open_files::ADVICE
+                            "out of file descriptors; waiting until one is free; {}, or reduce the number \
+                             of client connections", open_files::ADVICE
                         );
                     }
-                    if !self.let_go(need) {
-                        thread::park_timeout(PAUSE);
+                    if !self.release_descriptor(purpose) {
+                        thread::park_timeout(RETRY_DELAY);
                     }
                 }
                 done => {
-                    if need == Need::Durability {
+                    if purpose == Purpose::Durability {
                         self.refill();
                     }
                     return done;
@@ -94,54 +99,55 @@ impl Shared {
         }
     }
 
-    /// Closes something that is not needed now; false when there is nothing.
-    fn let_go(&self, need: Need) -> bool {
+    /// Closes a cached descriptor, or a reserved one if `purpose` allows it. Returns false if none can be
+    /// closed.
+    fn release_descriptor(&self, purpose: Purpose) -> bool {
         let take_reserve = || {
             let mut reserve = self.reserve.lock();
-            need == Need::Durability && reserve.pop().is_some()
+            purpose == Purpose::Durability && reserve.pop().is_some()
         };
         self.long.close_one() || take_reserve()
     }
 
-    /// Takes back what was let go, as far as possible.
+    /// Refills the reserve of descriptors as far as the limit allows.
     fn refill(&self) {
         let mut reserve = self.reserve.lock();
-        while reserve.len() < RESERVE {
-            // It stands for a descriptor and nothing else.
+        while reserve.len() < RESERVED_DESCRIPTORS {
+            // The file is only a placeholder that occupies a descriptor.
             let Ok(any) = fs::File::open("/dev/null") else { return };
             reserve.push(any);
         }
     }
 }
 
-/// Whether a file could not be opened only because too many are.
+/// Returns whether the error means that the process or the system has too many open files.
 fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 impl Storage for SparingStorage {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.shared.patiently(Need::Durability, || self.below.create(path))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.create(path))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.shared.patiently(Need::Durability, || self.below.open(path))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.open(path))
     }
 
     fn create_direct(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.shared.patiently(Need::Durability, || self.below.create_direct(path))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.create_direct(path))
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.shared.patiently(Need::Durability, || self.below.open_direct(path))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.open_direct(path))
     }
 
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.shared.patiently(Need::Reading, || self.below.open_read_only(path))
+        self.shared.with_descriptor(Purpose::Reading, || self.below.open_read_only(path))
     }
 
     fn open_for_long(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        LongFile::open(self, path)
+        CachedFile::open(self, path)
     }
 
     fn open_direct_at_once(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -149,7 +155,7 @@ impl Storage for SparingStorage {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.shared.patiently(Need::Durability, || self.below.list(dir))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.list(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -174,9 +180,9 @@ impl Storage for SparingStorage {
         self.below.create_dir_all(dir)
     }
 
-    /// Only the opening is ever tried again: a sync that failed is not.
+    /// Syncs a directory. Only opening the directory is retried; a failed sync never is.
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.shared.patiently(Need::Durability, || self.below.sync_dir(dir))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.sync_dir(dir))
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -184,6 +190,6 @@ impl Storage for SparingStorage {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
-        self.shared.patiently(Need::Durability, || self.below.lock(path))
+        self.shared.with_descriptor(Purpose::Durability, || self.below.lock(path))
     }
 }

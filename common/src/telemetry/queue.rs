@@ -1,6 +1,6 @@
-//! The queue of log lines, and the loop of the thread that writes them.
+//! Queues log lines and writes them on a dedicated thread.
 //!
-//! Logging must never wait and never fail.
+//! Logging must never block and never fail.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -9,41 +9,41 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::repeats::Repeats;
 
-/// Lines that wait for a slow reader: some thousands.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the queued log lines, in bytes. Fits several thousand lines while standard error is slow.
+const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// Lines that come through [`Queue::push_always`] may wait beyond that, up to here.
-const ALWAYS_BYTES_MAX: usize = 2 * WAITING_BYTES_MAX;
+/// Maximum queue size for lines from [`Queue::push_always`], which may exceed the normal limit.
+const ALWAYS_BYTES_MAX: usize = 2 * QUEUED_BYTES_MAX;
 
-/// Pause before a non-blocking standard error is tried again. It is non-blocking if another process that
-/// shares it made it so.
-const RETRY: Duration = Duration::from_millis(50);
+/// Delay before a write to a non-blocking standard error is retried. Another process that shares the
+/// descriptor may have made it non-blocking.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
-    /// There is something to write.
+    /// Notified when there are lines to write.
     work: Condvar,
-    /// All is written.
+    /// Notified when all lines have been written.
     idle: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whole lines.
+    /// The queued output, which always consists of whole lines.
     waiting: Vec<u8>,
-    /// Lines that found no room since `waiting` was taken last.
+    /// Number of lines dropped since the writer thread last emptied `waiting`.
     dropped: u64,
-    /// The writer is at work, and will look for more by itself.
+    /// Whether the writer thread is busy. If so, it checks for more lines without being notified.
     writing: bool,
 }
 
 impl Queue {
     fn push(&self, line: &[u8], bytes_max: usize) {
         let mut state = self.state();
-        // After a dropped line all others are dropped until the buffer is taken, so that each gap has its
-        // notice. A line too large for an empty buffer is reported with the next ones.
-        let in_gap = bytes_max == WAITING_BYTES_MAX && state.dropped > 0 && !state.waiting.is_empty();
+        // After one line is dropped, all others are dropped until the buffer is emptied, so that each gap
+        // gets one notice. A line that is too large for an empty buffer is reported with the following lines.
+        let in_gap = bytes_max == QUEUED_BYTES_MAX && state.dropped > 0 && !state.waiting.is_empty();
         if in_gap || state.waiting.len() + line.len() > bytes_max {
             state.dropped += 1;
             return;
@@ -54,18 +54,18 @@ impl Queue {
         }
     }
 
-    /// Adds a line and its end, also where others are dropped.
+    /// Queues a line with a newline appended, even while ordinary log lines are being dropped.
     pub(super) fn push_always(&self, line: &str) {
         self.push(format!("{line}\n").as_bytes(), ALWAYS_BYTES_MAX);
     }
 
-    /// Waits until all is written, at most for `timeout`.
+    /// Waits until all queued lines are written, or until `timeout` elapses.
     pub(super) fn flush(&self, timeout: Duration) {
         let busy = |state: &mut State| state.writing || !state.waiting.is_empty();
         self.idle.wait_while_for(&mut self.state(), busy, timeout);
     }
 
-    /// Writes whatever comes. Never ends.
+    /// Writes queued lines to `out` as they arrive. Never returns.
     pub(super) fn write_to(&self, out: &mut impl Write, repeats: &Repeats) {
         let mut lines = Vec::new();
         let mut lost = 0;
@@ -76,18 +76,20 @@ impl Queue {
                 lost += unwritten;
             } else if lost > 0 {
                 tracing::warn!(
-                    "{lost} lines were dropped: standard error was not read, or could not be written"
+                    "{lost} lines were dropped from the log because standard error was not read or could \
+                     not be written"
                 );
                 lost = 0;
             }
         }
     }
 
-    /// Waits for lines, and swaps them in for those before. Tells how many were dropped behind them.
+    /// Waits for queued lines and moves them into `lines`. Returns the number of lines that were dropped
+    /// after them.
     fn take(&self, lines: &mut Vec<u8>, repeats: &Repeats) -> u64 {
         lines.clear();
         loop {
-            let due = repeats.tell();
+            let due = repeats.report_suppressed();
             let mut state = self.state();
             if !state.waiting.is_empty() {
                 state.writing = true;
@@ -109,27 +111,30 @@ impl Queue {
     }
 }
 
-/// Tells how many lines are not written, or not to their end.
-#[expect(clippy::disallowed_methods, reason = "a thread of its own, outside of every simulation")]
+/// Writes `lines` to `out`, and returns the number of lines that could not be written completely.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the log writer runs on its own thread, outside any simulation"
+)]
 fn write_whole(out: &mut impl Write, mut lines: &[u8]) -> u64 {
     while !lines.is_empty() {
         match out.write(lines) {
             Ok(written) if written > 0 => lines = &lines[written..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(RETRY),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(RETRY_DELAY),
             _ => return lines.iter().filter(|byte| **byte == b'\n').count() as u64,
         }
     }
     0
 }
 
-/// The formatter writes one whole event at a time. Fields can hold users' text, so control characters are escaped here: no
-/// field can start a line of its own or steer a terminal.
+/// Queues one formatted event per call. Control characters are escaped, because fields can hold user-supplied
+/// text that must not start a new line or control a terminal.
 impl Write for &Queue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         let escaped = crate::text::printable(text.strip_suffix('\n').unwrap_or(&text)) + "\n";
-        self.push(escaped.as_bytes(), WAITING_BYTES_MAX);
+        self.push(escaped.as_bytes(), QUEUED_BYTES_MAX);
         Ok(line.len())
     }
 
@@ -146,7 +151,7 @@ mod tests {
     use super::*;
     use crate::clock::ManualClock;
 
-    /// A standard error whose other end says how each write goes; without a word it blocks.
+    /// A fake standard error in which each write blocks until the test supplies its result.
     struct Pipe {
         begun: Sender<String>,
         outcome: Receiver<io::Result<()>>,
@@ -175,7 +180,8 @@ mod tests {
         let ((begun, written), (answer, outcome)) = (channel(), channel());
         let writer = Arc::clone(&queue);
         std::thread::spawn(move || {
-            // The notice goes where this thread logs: to the same queue, as in a process.
+            // This thread logs to the same queue, as in a real process, so the notice about dropped lines
+            // goes there.
             let lines = tracing_subscriber::fmt().with_writer(Arc::clone(&writer)).with_ansi(false).finish();
             let repeats = Repeats::new(ManualClock::new());
             let write = || writer.write_to(&mut Pipe { begun, outcome }, &repeats);
@@ -185,8 +191,8 @@ mod tests {
     }
 
     impl Reader {
-        fn say(&self, line: &str) {
-            (&*self.queue).write_all(line.as_bytes()).expect("nobody who logs is failed");
+        fn log(&self, line: &str) {
+            (&*self.queue).write_all(line.as_bytes()).expect("logging never fails");
         }
 
         fn next(&self) -> String {
@@ -199,12 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_reader_and_what_was_dropped_is_counted() {
+    fn logging_does_not_block_and_dropped_lines_are_counted() {
         let reader = started();
-        reader.say("first\n");
+        reader.log("first\n");
         assert_eq!(reader.next(), "first\n");
         let line = format!("{}\n", "x".repeat(1023));
-        (0..1024 + 7).for_each(|_| reader.say(&line));
+        (0..1024 + 7).for_each(|_| reader.log(&line));
         reader.queue.push_always("the end");
         reader.queue.flush(Duration::from_millis(1));
         reader.answer(Ok(()));
@@ -219,8 +225,8 @@ mod tests {
     #[test]
     fn a_line_of_any_size_holds_up_none_after_it() {
         let reader = started();
-        reader.say(&"x".repeat(WAITING_BYTES_MAX + 1));
-        reader.say("after\n");
+        reader.log(&"x".repeat(QUEUED_BYTES_MAX + 1));
+        reader.log("after\n");
         assert_eq!(reader.next(), "after\n");
         reader.answer(Ok(()));
         let notice = reader.next();
@@ -228,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_cannot_be_written_are_counted_and_harm_nobody() {
+    fn lines_that_cannot_be_written_are_counted() {
         let reader = started();
         for _ in 0..3 {
             reader.queue.push_always("one\ntwo");
@@ -236,7 +242,7 @@ mod tests {
             reader.answer(Err(io::ErrorKind::StorageFull.into()));
             reader.queue.flush(Duration::from_secs(60));
         }
-        reader.say("again\n");
+        reader.log("again\n");
         assert_eq!(reader.next(), "again\n");
         reader.answer(Ok(()));
         let notice = reader.next();

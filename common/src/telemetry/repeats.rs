@@ -1,7 +1,8 @@
-//! Limits repeated log lines: of one place in the code, some lines are written and the others counted. The
-//! count is logged once a minute. So a thousand topics without bookies do not fill a disk.
+//! Rate-limits repeated log lines. Each call site may write a limited number of lines per minute. Further
+//! lines are counted, and the count is logged when the minute ends. This keeps, for example, a thousand
+//! failing topics from filling a disk.
 //!
-//! Errors, audit, debug and trace lines are never held back.
+//! Error, audit, debug and trace lines are never suppressed.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -17,106 +18,110 @@ use tracing_subscriber::layer::Context;
 
 use crate::clock::SharedClock;
 
-/// Lines of one place within [`SPAN`] that are written.
+/// Maximum number of lines that one call site may write per [`WINDOW`].
 const LINES_MAX: u32 = 60;
 
-/// Counts are told after this time, and counting begins anew.
-const SPAN: Duration = Duration::from_secs(60);
+/// Length of the rate limit window. When it ends, the number of suppressed lines is logged and counting
+/// restarts.
+const WINDOW: Duration = Duration::from_secs(60);
 
-/// The places that have logged within the last [`SPAN`].
+/// The rate limit state of the call sites that have logged within the last [`WINDOW`].
 pub(super) struct Repeats {
     clock: SharedClock,
-    places: Mutex<HashMap<Identifier, Place>>,
+    sites: Mutex<HashMap<Identifier, CallSite>>,
 }
 
-struct Place {
+struct CallSite {
     since: Duration,
     lines: u32,
-    held_back: u64,
+    suppressed: u64,
     level: Level,
     module: &'static str,
-    /// The first line that was held back, without its fields.
+    /// The message of the first suppressed line, without its fields.
     message: String,
 }
 
 impl Repeats {
     pub(super) fn new(clock: SharedClock) -> Self {
-        Self { clock, places: Mutex::default() }
+        Self { clock, sites: Mutex::default() }
     }
 
-    /// Keeps events from being written.
-    pub(super) fn layer(self: &Arc<Self>) -> HoldBack {
-        HoldBack(Arc::clone(self))
+    /// Returns the tracing layer that suppresses events beyond the limit.
+    pub(super) fn layer(self: &Arc<Self>) -> SuppressRepeats {
+        SuppressRepeats(Arc::clone(self))
     }
 
     fn admit(&self, event: &Event<'_>) -> bool {
         let metadata = event.metadata();
         let (level, module) = (*metadata.level(), metadata.target());
-        // The counts themselves come from one place too.
+        // This module's own summaries are exempt, because they all come from the same call sites.
         if !matches!(level, Level::INFO | Level::WARN) || [module_path!(), super::AUDIT].contains(&module) {
             return true;
         }
         let now = self.clock.now();
-        let mut places = self.places();
-        let place = places.entry(metadata.callsite()).or_insert_with(|| Place {
+        let mut sites = self.sites();
+        let site = sites.entry(metadata.callsite()).or_insert_with(|| CallSite {
             since: now,
             lines: 0,
-            held_back: 0,
+            suppressed: 0,
             level,
             module,
             message: String::new(),
         });
-        if place.lines < LINES_MAX {
-            place.lines += 1;
+        if site.lines < LINES_MAX {
+            site.lines += 1;
             return true;
         }
-        if place.held_back == 0 {
-            event.record(&mut Message(&mut place.message));
+        if site.suppressed == 0 {
+            event.record(&mut Message(&mut site.message));
         }
-        place.held_back += 1;
+        site.suppressed += 1;
         false
     }
 
-    /// Tells the counts of those places whose time is over. Gives the time until the next one's is.
-    pub(super) fn tell(&self) -> Option<Duration> {
+    /// Logs the suppressed counts of the call sites whose window has ended. Returns the time until the next
+    /// window ends.
+    pub(super) fn report_suppressed(&self) -> Option<Duration> {
         let now = self.clock.now();
-        let is_over = |place: &mut Place| now >= place.since + SPAN;
-        let over: Vec<_> = self.places().extract_if(|_, place| is_over(place)).collect();
-        over.iter().for_each(|(_, place)| place.tell());
-        self.places().values().map(|place| (place.since + SPAN).saturating_sub(now)).min()
+        let is_over = |site: &mut CallSite| now >= site.since + WINDOW;
+        let over: Vec<_> = self.sites().extract_if(|_, site| is_over(site)).collect();
+        over.iter().for_each(|(_, site)| site.report_suppressed());
+        self.sites().values().map(|site| (site.since + WINDOW).saturating_sub(now)).min()
     }
 
-    /// Tells all counts, because the process ends.
-    pub(super) fn tell_all(&self) {
-        let places = std::mem::take(&mut *self.places());
-        places.values().for_each(Place::tell);
+    /// Logs the suppressed counts of all call sites. Called when the process exits.
+    pub(super) fn report_all_suppressed(&self) {
+        let sites = std::mem::take(&mut *self.sites());
+        sites.values().for_each(CallSite::report_suppressed);
     }
 
-    fn places(&self) -> MutexGuard<'_, HashMap<Identifier, Place>> {
-        self.places.lock()
+    fn sites(&self) -> MutexGuard<'_, HashMap<Identifier, CallSite>> {
+        self.sites.lock()
     }
 }
 
-impl Place {
-    fn tell(&self) {
-        let Self { held_back, module, message, .. } = self;
-        match (held_back, self.level) {
+impl CallSite {
+    fn report_suppressed(&self) {
+        let Self { suppressed, module, message, .. } = self;
+        match (suppressed, self.level) {
             (0, _) => {}
-            (_, Level::WARN) => tracing::warn!("{held_back} more lines like this one of {module}: {message}"),
-            _ => tracing::info!("{held_back} more lines like this one of {module}: {message}"),
+            (_, Level::WARN) => {
+                tracing::warn!("suppressed {suppressed} more lines like this one from {module}: {message}")
+            }
+            _ => tracing::info!("suppressed {suppressed} more lines like this one from {module}: {message}"),
         }
     }
 }
 
-pub(super) struct HoldBack(Arc<Repeats>);
+pub(super) struct SuppressRepeats(Arc<Repeats>);
 
-impl<S: Subscriber> Layer<S> for HoldBack {
+impl<S: Subscriber> Layer<S> for SuppressRepeats {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         self.0.admit(event)
     }
 }
 
-/// Copies an event's text.
+/// A visitor that copies an event's message.
 struct Message<'a>(&'a mut String);
 
 impl Visit for Message<'_> {
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_repeats_itself_is_counted_and_others_are_not_held_back() {
+    fn a_repeating_call_site_is_suppressed_and_others_are_not() {
         let (clock, seen) = (ManualClock::new(), Seen::default());
         let repeats = Arc::new(Repeats::new(clock.clone()));
         let logging = tracing_subscriber::registry().with(repeats.layer()).with(seen.clone());
@@ -167,10 +172,10 @@ mod tests {
         assert_eq!([seen.count("no bookies"), seen.count("damaged")], [most, most + more]);
         assert_eq!([seen.count("detail"), seen.count("something else")], [most + more, 1]);
 
-        assert_eq!(repeats.tell(), Some(SPAN));
-        clock.advance(SPAN);
-        assert_eq!(repeats.tell(), None);
-        assert_eq!(seen.count("1000 more lines like this one of broker: no bookies"), 1);
+        assert_eq!(repeats.report_suppressed(), Some(WINDOW));
+        clock.advance(WINDOW);
+        assert_eq!(repeats.report_suppressed(), None);
+        assert_eq!(seen.count("suppressed 1000 more lines like this one from broker: no bookies"), 1);
         tracing::warn!(target: "broker", "no bookies");
         assert_eq!(seen.count("no bookies"), most + 2);
     }

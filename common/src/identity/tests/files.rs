@@ -1,4 +1,4 @@
-//! Key, token and password files as people have them.
+//! Tests key, token and password files in the forms in which users commonly save them.
 
 use super::*;
 use crate::key_files::{encode_pem, variants};
@@ -8,7 +8,7 @@ const P_521: &str = include_str!("../vectors/p-521.pem");
 const APR1: &str = "$apr1$abc$SsQgl.SdOUdcfX3IZNT5K.";
 const BCRYPT: &str = "$2y$05$abcdefghijklmnopqrstuuKcS.CYWVYVaLiiCKrrc0A5s3mGesJ9O";
 
-fn refusal(bench: &Bench, tokens: TokenConfig) -> String {
+fn load_error(bench: &Bench, tokens: TokenConfig) -> String {
     let config = AuthConfig { tokens: Some(tokens), ..AuthConfig::default() };
     bench.load(config).err().expect("the file is refused").to_string()
 }
@@ -43,7 +43,7 @@ fn a_public_key_that_cannot_verify_tokens_is_refused_with_the_reason() {
         (String::new(), "holds no public key"),
     ] {
         let public_keys = vec![bench.file("public", text)];
-        let error = refusal(&bench, TokenConfig { public_keys, ..TokenConfig::default() });
+        let error = load_error(&bench, TokenConfig { public_keys, ..TokenConfig::default() });
         assert!(error.contains(reason), "{error}");
     }
 }
@@ -57,7 +57,7 @@ fn a_key_set_file_without_a_usable_key_is_refused_with_the_reason() {
         (json!({"kty": "EC", "crv": "P-521", "x": number(66), "y": number(66)}), "P-521"),
     ] {
         let key_set = Some(bench.file("set", json!({"keys": [key]}).to_string()).display().to_string());
-        let error = refusal(&bench, TokenConfig { key_set, ..TokenConfig::default() });
+        let error = load_error(&bench, TokenConfig { key_set, ..TokenConfig::default() });
         assert!(error.contains(reason), "{error}");
     }
 }
@@ -69,12 +69,14 @@ fn an_unsupported_public_key_is_not_accepted_as_a_secret() {
     let der = base64::prelude::BASE64_STANDARD.decode(base64).unwrap();
     for bytes in variants(RSA_1024).into_iter().chain([der]) {
         let secrets = vec![bench.file("secret", bytes)];
-        assert!(refusal(&bench, TokenConfig { secrets, ..TokenConfig::default() }).contains("no secret"));
+        assert!(
+            load_error(&bench, TokenConfig { secrets, ..TokenConfig::default() }).contains("not a secret")
+        );
     }
 }
 
 #[test]
-fn signing_with_an_encrypted_key_says_so() {
+fn signing_with_an_encrypted_key_reports_the_encryption() {
     let bench = Bench::new();
     let key = bench.file("private", encode_pem("ENCRYPTED PRIVATE KEY", b"secret"));
     assert!(keys::sign(&key, Algorithm::RS256, &json!({})).unwrap_err().to_string().contains("is encrypted"));

@@ -1,4 +1,5 @@
-//! The files in `vectors/` were made with OpenSSL, the hashes with `openssl passwd` and libcrypt.
+//! Tests authentication. The files in `vectors/` were generated with OpenSSL, and the hashes with
+//! `openssl passwd` and libcrypt.
 
 mod files;
 mod provider;
@@ -112,9 +113,9 @@ async fn no_forged_or_unfit_token_is_accepted() {
         (with("exp", json!("never")), "well-formed"),
         (with("nbf", json!(now + 60)), "not valid yet"),
         (with("aud", json!("other")), "another audience"),
-        (with("aud", Value::Null), "lacks"),
+        (with("aud", Value::Null), "is missing"),
         (with("iss", json!("other")), "another issuer"),
-        (with("iss", Value::Null), "lacks"),
+        (with("iss", Value::Null), "is missing"),
         (with("sub", Value::Null), "no role"),
         (with("sub", json!("")), "printable"),
         (with("sub", json!("a\nb")), "printable"),
@@ -122,8 +123,8 @@ async fn no_forged_or_unfit_token_is_accepted() {
         (doubled(r#""exp":1"#), "well-formed"),
         (doubled(r#""role":"a","role":"b""#), "well-formed"),
     ] {
-        let said = role(&authenticator, "token", &token).await.expect_err(&token).to_string();
-        assert!(said.contains(reason), "{:?}: {said}", tokens::inspect(&token));
+        let message = role(&authenticator, "token", &token).await.expect_err(&token).to_string();
+        assert!(message.contains(reason), "{:?}: {message}", tokens::inspect(&token));
     }
 }
 
@@ -159,7 +160,7 @@ async fn none_of_ten_thousand_mutations_of_a_token_is_accepted() {
 }
 
 #[test]
-fn a_public_key_or_a_short_word_is_no_secret() {
+fn a_public_key_or_a_short_word_is_rejected_as_a_secret() {
     let bench = Bench::new();
     let Ok(Generated::Pair { public, .. }) = keys::generate(Algorithm::ES384) else { panic!("a pair") };
     for secret in [RSA_KEY.as_bytes(), RSA_SET.as_bytes(), &public, b"short", b""] {
@@ -169,7 +170,7 @@ fn a_public_key_or_a_short_word_is_no_secret() {
 }
 
 #[tokio::test]
-async fn a_replaced_key_counts_at_once_and_a_broken_one_never() {
+async fn a_replaced_key_applies_at_once_and_a_broken_one_is_ignored() {
     let bench = Bench::new();
     let authenticator = bench.of_tokens(bench.keys());
     let [old, new] = [SECRET, &[8; 32]].map(|secret| signed(HS256, r#"{"sub":"orders"}"#, secret));

@@ -1,4 +1,4 @@
-//! Key sets that an identity provider publishes, against a mock of one.
+//! Tests the fetching of key sets against a mock identity provider.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -93,7 +93,7 @@ async fn an_outage_is_retriable_and_known_keys_outlast_it() {
 }
 
 #[tokio::test]
-async fn an_outage_does_not_excuse_a_token_of_an_unknown_secret() {
+async fn a_token_with_an_unknown_secret_is_rejected_during_an_outage() {
     let provider = MockProvider::start().await;
     let outcome = role(&provider.authenticator("/keys"), "token", signed(HS256, "{}", SECRET)).await;
     assert_eq!((outcome, provider.requests()), (Err(tokens::UNKNOWN_KEY), 0));
@@ -140,7 +140,10 @@ async fn an_issuer_is_discovered_and_only_its_tokens_are_accepted() {
         let authenticator = provider.authenticator(path);
         assert_eq!(role(&authenticator, "token", token(&issuer)).await.expect(path), "ann");
         let foreign = role(&authenticator, "token", token("another")).await;
-        assert_eq!(foreign, Err(Rejected::Invalid("the token is of another issuer")));
+        assert_eq!(
+            foreign,
+            Err(Rejected::Invalid("the token is from another issuer; see --auth-token-issuer"))
+        );
     }
 }
 

@@ -1,8 +1,8 @@
-//! A disk that fails at any step of a write, under the embedded store.
+//! Tests the embedded store on a disk that fails at any step of a write.
 
 use super::super::Expect;
-use super::file::Make;
-use super::upkeep::PAUSE;
+use super::file::CreateMode;
+use super::upkeep::RETRY_INTERVAL;
 use super::*;
 use crate::clock::{Clock as _, ManualClock};
 use redb::backends::FileBackend;
@@ -11,19 +11,19 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 
-/// Writes and syncs until the disk fails, and how.
+/// A simulated disk that fails after a given number of writes and syncs.
 #[derive(Debug)]
 struct Disk {
-    /// Negative: it has failed this often since.
+    /// Number of steps until the disk starts to fail. It keeps counting down below zero.
     left: AtomicI64,
-    /// How many further ones fail.
+    /// Number of steps that are still to fail.
     failures: AtomicU32,
-    /// A step that fails has been done all the same.
+    /// Whether a step that reports a failure still takes effect.
     done: bool,
 }
 
 impl Disk {
-    /// Whether this step may be done, and what it answers.
+    /// Runs one write or sync, or injects a failure according to the disk's settings.
     fn step(&self, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let fails = self.left.fetch_sub(1, Ordering::SeqCst) <= 0
             && self
@@ -71,31 +71,32 @@ impl StorageBackend for Failing {
 
 fn on(disk: &Arc<Disk>) -> OpenDatabase {
     let disk = disk.clone();
-    Arc::new(move |path, make| {
+    Arc::new(move |path, mode| {
         let mut options = std::fs::File::options();
-        let file = options.read(true).write(true).create(make == Make::IfMissing).open(path);
+        let file = options.read(true).write(true).create(mode == CreateMode::IfMissing).open(path);
         let file = FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?;
         Database::builder().create_with_backend(Failing { file, disk: disk.clone() })
     })
 }
 
-/// Waits out the pause that the writer makes after a failure.
-async fn until_it_writes<T>(clock: &ManualClock, mut ask: impl AsyncFnMut() -> Result<T>) -> T {
+/// Retries an operation until it succeeds, advancing the clock past the writer's backoff after each failure.
+async fn retry_until_written<T>(clock: &ManualClock, mut operation: impl AsyncFnMut() -> Result<T>) -> T {
     loop {
-        match ask().await {
-            Ok(answer) => return answer,
-            Err(MetadataError::Unavailable(_)) => clock.advance(PAUSE),
+        match operation().await {
+            Ok(result) => return result,
+            Err(MetadataError::Unavailable(_)) => clock.advance(RETRY_INTERVAL),
             Err(other) => panic!("{other}"),
         }
     }
 }
 
-/// The disk fails at the first step of a write, at the second, and so on, once or for some time, with the step done or not.
+/// Injects a failure at each step of a write in turn. The failure happens once or repeatedly, and with or
+/// without the step taking effect.
 #[tokio::test]
-async fn after_a_write_that_failed_anywhere_the_store_goes_on_with_what_its_file_holds() {
+async fn the_store_recovers_from_a_failure_at_any_step_of_a_write() {
     for (failures, done) in [(1, false), (1, true), (7, false)] {
         for step in 0.. {
-            if !goes_on(step, failures, done).await {
+            if !check_recovery(step, failures, done).await {
                 assert!(step > 3, "a write has steps that can fail");
                 break;
             }
@@ -103,8 +104,8 @@ async fn after_a_write_that_failed_anywhere_the_store_goes_on_with_what_its_file
     }
 }
 
-/// `false` once a write has no such step.
-async fn goes_on(step: i64, failures: u32, done: bool) -> bool {
+/// Checks that the store recovers from a failure at `step`. Returns `false` if a write has fewer steps.
+async fn check_recovery(step: i64, failures: u32, done: bool) -> bool {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Arc::new(Disk { left: AtomicI64::new(i64::MAX), failures: AtomicU32::new(failures), done });
     let clock = ManualClock::new();
@@ -121,13 +122,13 @@ async fn goes_on(step: i64, failures: u32, done: bool) -> bool {
     let shown = store.get("/a").await.expect("get").expect("a value");
     assert!(unknown.is_err() || shown.bytes == "2", "acknowledged");
 
-    let number = until_it_writes(&clock, async || store.next_sequence("/ids").await).await;
-    assert!(numbers.insert(number), "{number} was given twice");
+    let number = retry_until_written(&clock, async || store.next_sequence("/ids").await).await;
+    assert!(numbers.insert(number), "sequence number {number} was issued twice");
     let found = store.get("/a").await.expect("get").expect("a value");
-    assert!(found.bytes == shown.bytes || shown.bytes == "1", "what was shown is there");
-    let last = until_it_writes(&clock, async || store.put("/a", "3".into(), Expect::Any).await).await;
+    assert!(found.bytes == shown.bytes || shown.bytes == "1", "a value that readers saw must not be lost");
+    let last = retry_until_written(&clock, async || store.put("/a", "3".into(), Expect::Any).await).await;
     assert!(last > first && last > found.version && unknown != Ok(last), "{last:?}");
-    assert!(store.get("/e").await.expect("get").is_some(), "the lease lives on");
+    assert!(store.get("/e").await.expect("get").is_some(), "the lease is still alive");
     lease.revoke().await;
     assert_eq!(store.get("/e").await, Ok(None));
 
@@ -145,16 +146,18 @@ async fn goes_on(step: i64, failures: u32, done: bool) -> bool {
 }
 
 #[tokio::test]
-async fn what_needs_no_file_goes_on_while_the_disk_is_full() {
+async fn reads_and_leases_work_while_the_disk_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk =
         Arc::new(Disk { left: AtomicI64::new(i64::MAX), failures: AtomicU32::new(u32::MAX), done: false });
     let clock = ManualClock::new();
     let store = EmbeddedStore::open_with(dir.path(), on(&disk), clock.clone()).expect("a store");
     store.put("/a", "1".into(), Expect::Any).await.expect("put");
-    let (kept, given_up) =
-        (store.grant_lease(PAUSE).await.expect("a lease"), store.grant_lease(PAUSE).await.expect("a lease"));
-    store.put_ephemeral("/e", "1".into(), Expect::Missing, given_up.id()).await.expect("put");
+    let (kept, revoked) = (
+        store.grant_lease(RETRY_INTERVAL).await.expect("a lease"),
+        store.grant_lease(RETRY_INTERVAL).await.expect("a lease"),
+    );
+    store.put_ephemeral("/e", "1".into(), Expect::Missing, revoked.id()).await.expect("put");
     disk.left.store(0, Ordering::SeqCst);
     let refused = store.put("/a", "2".into(), Expect::Any).await;
     assert!(
@@ -163,21 +166,21 @@ async fn what_needs_no_file_goes_on_while_the_disk_is_full() {
     );
     assert_eq!(store.get("/a").await.expect("get").expect("a value").bytes, "1");
     disk.left.store(i64::MAX, Ordering::SeqCst);
-    clock.advance(PAUSE);
-    until_it_writes(&clock, async || store.put("/b", "1".into(), Expect::Any).await).await;
-    given_up.revoke().await;
+    clock.advance(RETRY_INTERVAL);
+    retry_until_written(&clock, async || store.put("/b", "1".into(), Expect::Any).await).await;
+    revoked.revoke().await;
     assert_eq!(store.get("/e").await, Ok(None));
     store.put_ephemeral("/e", "2".into(), Expect::Missing, kept.id()).await.expect("put");
 }
 
 #[tokio::test]
-async fn a_file_that_is_gone_or_replaced_ends_the_store_and_says_so() {
+async fn a_deleted_or_replaced_file_stops_the_store_with_an_error() {
     let replace = |path: &Path| {
         std::fs::copy(path, path.with_extension("copy")).expect("copy");
         std::fs::rename(path.with_extension("copy"), path).expect("rename");
     };
     let remove = |path: &Path| std::fs::remove_dir_all(path.parent().expect("a folder")).expect("remove");
-    for (change, said) in [(replace as fn(&Path), "replaced"), (remove, "gone")] {
+    for (change, expected) in [(replace as fn(&Path), "replaced"), (remove, "gone")] {
         let dir = tempfile::tempdir().expect("a directory");
         let folder = dir.path().join("metadata");
         std::fs::create_dir(&folder).expect("a folder");
@@ -186,11 +189,11 @@ async fn a_file_that_is_gone_or_replaced_ends_the_store_and_says_so() {
         let store = EmbeddedStore::open_with(&folder, database, clock.clone()).expect("a store");
         store.put("/a", "1".into(), Expect::Any).await.expect("put");
         change(&folder.join(FILE_NAME));
-        clock.advance(PAUSE);
+        clock.advance(RETRY_INTERVAL);
         let refused = store.put("/a", "2".into(), Expect::Any).await;
         let lost = store.lost().await.to_string();
-        assert!(lost.contains(said) && lost.contains("metadata.redb"), "{lost}");
+        assert!(lost.contains(expected) && lost.contains("metadata.redb"), "{lost}");
         assert_eq!(refused, Err(MetadataError::Unavailable(lost)));
-        assert!(clock.now() >= PAUSE);
+        assert!(clock.now() >= RETRY_INTERVAL);
     }
 }

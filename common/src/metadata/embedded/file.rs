@@ -1,4 +1,5 @@
-//! The store's file: an embedded database with one table of persistent keys and one of facts about the file.
+//! Reads and writes the store's file, an embedded database with one table of persistent keys and one table
+//! for the file's format version.
 
 use super::super::ops::{Value, Version};
 use super::super::tree::{Change, Tree};
@@ -11,52 +12,55 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Key → (version, bytes).
+/// The table that maps each persistent key to its version and value.
 const VALUES: TableDefinition<'_, &str, (u64, &[u8])> = TableDefinition::new("values");
-/// Facts about the file itself.
-const FACTS: TableDefinition<'_, &str, u64> = TableDefinition::new("file");
+/// The table of metadata about the file itself, such as its format version.
+const FILE_INFO: TableDefinition<'_, &str, u64> = TableDefinition::new("file");
 const FORMAT_KEY: &str = "format";
-/// The layout of the tables above.
+/// The version of the file format that this release writes.
 const FORMAT: u64 = 1;
-/// The database's own page cache: everything is read once, at open, so it only helps writes.
+/// Size of the database's page cache, in bytes. It only helps writes, because all data is read once at
+/// startup.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// The file cannot be used.
+/// An error from opening the embedded metadata store's file.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it open.
-    #[error("{} is in use by another process; stop that one, or choose another data directory", .0.display())]
+    /// Another process has the file open.
+    #[error("{} is in use by another process; stop that process, or choose another data directory", .0.display())]
     InUse(PathBuf),
-    /// It was written by a newer version.
+    /// A newer release wrote the file in a format that this release cannot read.
     #[error(
-        "{} has metadata format {found}, this version reads up to {FORMAT}; start the newer version again", path.display()
+        "{} has metadata format {found}, but this version supports only formats up to {FORMAT}; run the \
+         newer version that wrote it", path.display()
     )]
     Newer {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its format.
+        /// The format version of the file.
         found: u64,
     },
     /// The file or its directory cannot be read or written.
-    #[error("cannot open {}: {source}; check that the directory exists, may be written and has space", path.display())]
+    #[error("cannot open {}: {source}; check that the directory exists, is writable and has free space", path.display())]
     Io {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying IO error.
         source: io::Error,
     },
-    /// The content is damaged.
-    #[error("{} is damaged: {reason}; restore it from a copy", path.display())]
+    /// The file's content is corrupt.
+    #[error("{} is damaged: {reason}; restore it from a backup", path.display())]
     Damaged {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         reason: String,
     },
 }
 
 impl OpenError {
-    /// A shortage or a missing right is not damage: the user must not be sent to look for a copy.
+    /// Classifies a database error. A resource shortage or a missing permission is not reported as damage, so
+    /// that the user is not told to restore a backup.
     fn new(path: &Path, error: redb::Error) -> Self {
         let path = path.to_owned();
         match error {
@@ -74,21 +78,26 @@ pub(super) struct Records {
     database: Database,
 }
 
-/// Opens the database at a path: with [`Make::IfMissing`] also where there is none yet.
-pub(super) type OpenDatabase = Arc<dyn Fn(&Path, Make) -> Result<Database, DatabaseError> + Send + Sync>;
+/// A function that opens the database at a path. With [`CreateMode::IfMissing`] it creates a missing file.
+pub(super) type OpenDatabase =
+    Arc<dyn Fn(&Path, CreateMode) -> Result<Database, DatabaseError> + Send + Sync>;
 
-/// Whether a missing file is made.
+/// Whether opening the database creates a missing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Make {
+pub(super) enum CreateMode {
     IfMissing,
     Never,
 }
 
 impl Records {
     /// Opens the file at `path` and reads all of it.
-    pub(super) fn open(path: &Path, make: Make, database: &OpenDatabase) -> Result<(Self, Tree), OpenError> {
+    pub(super) fn open(
+        path: &Path,
+        mode: CreateMode,
+        database: &OpenDatabase,
+    ) -> Result<(Self, Tree), OpenError> {
         let refused = |error| OpenError::new(path, error);
-        let records = Self { database: database(path, make).map_err(|error| refused(error.into()))? };
+        let records = Self { database: database(path, mode).map_err(|error| refused(error.into()))? };
         let found = records.prepare().map_err(refused)?;
         if found > FORMAT {
             return Err(OpenError::Newer { path: path.to_owned(), found });
@@ -98,19 +107,20 @@ impl Records {
         Ok((records, tree))
     }
 
-    /// Creates what an empty file lacks and gives the file's format.
+    /// Initialises the tables of an empty file, and returns the file's format version.
     fn prepare(&self) -> Result<u64, redb::Error> {
-        // Only "no such table" means an empty file: whatever else is wrong must not be written over.
-        match self.database.begin_read()?.open_table(FACTS) {
+        // Only a missing table means that the file is new. After any other error the file must not be
+        // overwritten.
+        match self.database.begin_read()?.open_table(FILE_INFO) {
             Ok(table) => {
                 let format = table.get(FORMAT_KEY)?.map(|format| format.value());
-                return format.ok_or_else(|| redb::Error::Corrupted("the format is not recorded".into()));
+                return format.ok_or_else(|| redb::Error::Corrupted("the file has no format version".into()));
             }
             Err(TableError::TableDoesNotExist(_)) => {}
             Err(error) => return Err(error.into()),
         }
         let transaction = self.database.begin_write()?;
-        transaction.open_table(FACTS)?.insert(FORMAT_KEY, FORMAT)?;
+        transaction.open_table(FILE_INFO)?.insert(FORMAT_KEY, FORMAT)?;
         transaction.open_table(VALUES)?;
         transaction.commit()?;
         Ok(FORMAT)
@@ -128,8 +138,8 @@ impl Records {
         Ok(tree)
     }
 
-    /// Makes changes durable, all or none. Ephemeral keys are kept out of the file, and leave it when they were
-    /// persistent before. After an error it is unknown whether the changes are in the file.
+    /// Writes changes atomically and durably. Ephemeral keys are not stored, and a persistent key that
+    /// becomes ephemeral is removed from the file. After an error, the changes may or may not be in the file.
     pub(super) fn write(&self, changes: &[Change]) -> Result<(), redb::Error> {
         let transaction = self.database.begin_write()?;
         {
@@ -148,13 +158,14 @@ impl Records {
     }
 }
 
-/// A path that is no file of ours at all is damage, not a wrong directory.
-pub(super) fn open_database(path: &Path, make: Make) -> Result<Database, DatabaseError> {
+/// Opens or creates the database file. A file that is not a database is reported as corrupt, not as an IO
+/// error.
+pub(super) fn open_database(path: &Path, mode: CreateMode) -> Result<Database, DatabaseError> {
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_BYTES);
-    let opened = match make {
-        Make::IfMissing => builder.create(path),
-        Make::Never => builder.open(path),
+    let opened = match mode {
+        CreateMode::IfMissing => builder.create(path),
+        CreateMode::Never => builder.open(path),
     };
     opened.map_err(|error| match error {
         DatabaseError::Storage(StorageError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
@@ -164,23 +175,24 @@ pub(super) fn open_database(path: &Path, make: Make) -> Result<Database, Databas
     })
 }
 
-/// Device and inode of what is at `path` now.
+/// Returns the device and inode number of the file that is currently at `path`.
 pub(super) fn identity(path: &Path) -> io::Result<(u64, u64)> {
     let found = std::fs::metadata(path)?;
     Ok((found.dev(), found.ino()))
 }
 
-/// Forgets what the system's cache holds of a closed file. After a failed sync that may be what the disk never got, and it
-/// would be read as if it were there.
-pub(super) fn forget_cached(path: &Path) {
+/// Evicts a closed file from the page cache. After a failed sync, the cache may hold data that never reached
+/// the disk and would be mistaken for durable data.
+pub(super) fn evict_from_page_cache(path: &Path) {
     let forgotten = std::fs::File::open(path)
         .and_then(|file| Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?));
     if let Err(error) = forgotten {
-        tracing::debug!(%error, "what is cached of the metadata file stays cached");
+        tracing::debug!(%error, "could not evict the metadata file from the page cache; reopening it anyway");
     }
 }
 
-/// A new file's name must survive a power cut as surely as what is acknowledged inside it.
+/// Syncs the directory that contains `path`, so that a new file's name survives a power loss along with its
+/// contents.
 fn sync_parent(path: &Path) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::fs::File::open(dir)?.sync_all()
@@ -191,17 +203,17 @@ mod tests {
     use super::*;
 
     fn open(path: &Path) -> Result<(Records, Tree), OpenError> {
-        Records::open(path, Make::IfMissing, &(Arc::new(open_database) as OpenDatabase))
+        Records::open(path, CreateMode::IfMissing, &(Arc::new(open_database) as OpenDatabase))
     }
 
     #[test]
-    fn a_file_in_use_and_a_newer_format_are_told_apart() {
+    fn a_file_in_use_and_a_newer_format_have_distinct_errors() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("metadata.redb");
         let (records, _) = open(&path).expect("a file");
         assert!(matches!(open(&path), Err(OpenError::InUse(_))));
         let transaction = records.database.begin_write().expect("write");
-        transaction.open_table(FACTS).expect("table").insert(FORMAT_KEY, FORMAT + 1).expect("insert");
+        transaction.open_table(FILE_INFO).expect("table").insert(FORMAT_KEY, FORMAT + 1).expect("insert");
         transaction.commit().expect("commit");
         drop(records);
         let error = open(&path).map(drop).expect_err("newer");
@@ -209,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_directory_is_not_called_damage() {
+    fn a_missing_directory_is_not_reported_as_damage() {
         let error = open(Path::new("/nonexistent/dir/f")).map(drop).expect_err("no directory");
         assert!(matches!(error, OpenError::Io { .. }), "{error}");
     }
 
     #[test]
-    fn a_file_of_something_else_is_called_damaged_and_left_alone() {
+    fn a_foreign_file_is_reported_as_damaged_and_not_modified() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("f");
         let text = "not a database at all\n".repeat(1000);

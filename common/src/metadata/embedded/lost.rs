@@ -1,12 +1,12 @@
-//! The error of an embedded store whose file is no longer in its place.
+//! Defines the error of an embedded store whose file was deleted or replaced.
 
 use std::path::PathBuf;
 
-/// The file or its folder was deleted, unmounted or replaced. What is written now would be gone with the
-/// process, so the store ends.
+/// The error for a metadata file or directory that was deleted, unmounted or replaced. The store stops,
+/// because further writes would be lost when the process exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the metadata file {} {what}; put it back (or mount its disk again), then start again", path.display()
+    "the metadata file {} {what}; restore the file or remount its disk, then restart", path.display()
 )]
 pub struct MetadataLost {
     pub(super) path: PathBuf,

@@ -1,9 +1,10 @@
-//! The metadata store of a standalone: one file, used by one process, in place of etcd.
+//! Implements the metadata store of a standalone server, which replaces etcd with one file that one process
+//! uses.
 //!
-//! Values live in memory and in an embedded database. One writer thread commits a group of queued
-//! transactions, and only then shows them to readers and watchers. Ephemeral keys are never written: the
-//! process's leases end with it. After a failed write (a full disk) it still serves reads, and tries again by
-//! itself.
+//! Values are kept in memory and in an embedded database. One writer thread commits a group of queued
+//! transactions, and only then makes them visible to readers and watchers. Ephemeral keys are never written
+//! to the file, because leases end with the process. After a failed write, such as on a full disk, the store
+//! still serves reads and recovers automatically.
 
 #[cfg(test)]
 mod faults;
@@ -32,18 +33,19 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use writer::{Request, Writer};
 
-/// The file's name in its directory.
+/// The name of the database file in the store's directory.
 const FILE_NAME: &str = "metadata.redb";
-/// Transactions that may wait for the writer; callers beyond it wait for a place.
+/// Maximum number of transactions queued for the writer thread. Further callers wait for space in the queue.
 const QUEUE_MAX: usize = 1024;
-/// The embedded store. Clones share it; the file is closed when the last one is dropped and the writer has finished.
+/// A metadata store in a local file. Clones share the same store. The file is closed when the last clone is
+/// dropped and the writer thread has finished.
 #[derive(Clone, Debug)]
 pub struct EmbeddedStore {
     requests: mpsc::Sender<Request>,
     shared: Arc<Shared>,
 }
 
-/// What readers see: only what is durable.
+/// The state that the writer thread shares with readers. It contains only committed changes.
 #[derive(Debug, Default)]
 struct Shared {
     durable: RwLock<Tree>,
@@ -56,25 +58,25 @@ struct Shared {
 struct Leases {
     last: i64,
     alive: BTreeMap<LeaseId, watch::Sender<bool>>,
-    /// Still to be ended by the writer; never more than were alive.
-    given_up: Vec<LeaseId>,
-    /// The writer has gone: no lease is granted any more, and none is alive.
+    /// Revoked leases that the writer thread has not processed yet. Bounded by the number of live leases.
+    revoked: Vec<LeaseId>,
+    /// Whether the writer thread has stopped. If so, all leases have ended and no new one is granted.
     stopped: bool,
 }
 
-/// The writer's own end of the store.
+/// The writer thread's end of the request queue.
 type Queue = mpsc::Receiver<Request>;
 
 impl Shared {
-    fn read<T>(&self, look: impl FnOnce(&Tree) -> T) -> T {
-        look(&self.durable.read())
+    fn read<T>(&self, access: impl FnOnce(&Tree) -> T) -> T {
+        access(&self.durable.read())
     }
 
-    fn leases<T>(&self, look: impl FnOnce(&mut Leases) -> T) -> T {
-        look(&mut self.leases.lock())
+    fn leases<T>(&self, access: impl FnOnce(&mut Leases) -> T) -> T {
+        access(&mut self.leases.lock())
     }
 
-    /// What callers are told once the writer has gone.
+    /// Returns the error that callers get after the writer thread has stopped.
     fn stopped(&self) -> MetadataError {
         let lost = self.lost.borrow();
         let reason =
@@ -82,19 +84,20 @@ impl Shared {
         MetadataError::Unavailable(reason)
     }
 
-    /// Ends all waiting: a lease whose sender has gone counts as lost.
+    /// Ends all leases and watches, which wakes their holders. A lease counts as lost once its sender is
+    /// dropped.
     fn stop(&self) {
         self.leases(|leases| {
             leases.stopped = true;
             leases.alive.clear();
-            leases.given_up.clear();
+            leases.revoked.clear();
         });
         self.watchers.end();
     }
 }
 
 impl EmbeddedStore {
-    /// Opens `metadata.redb` in `dir`, creating it if it is missing. Blocks for some milliseconds.
+    /// Opens `metadata.redb` in `dir`, creating it if it is missing. Blocks for a few milliseconds.
     pub fn open(dir: &Path) -> std::result::Result<Self, OpenError> {
         Self::open_with(dir, Arc::new(file::open_database), Arc::new(SystemClock::default()))
     }
@@ -110,7 +113,8 @@ impl EmbeddedStore {
         let shared = Arc::new(Shared { durable: RwLock::new(tree), ..Shared::default() });
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let writer = Writer::new(file, shared.clone(), clock);
-        // The thread waits for requests and for time, and blocks when it writes.
+        // The writer has its own thread and runtime, because it awaits requests and timers but blocks while
+        // it writes.
         let waiting = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
         std::thread::Builder::new()
             .name("metadata-writer".into())
@@ -119,13 +123,14 @@ impl EmbeddedStore {
         Ok(Self { requests, shared })
     }
 
-    /// Resolves once the store can never write again, because its file or the folder of it is gone or was replaced: the process
-    /// must end. Whatever else keeps it from writing, it comes back by itself. Cancel-safe.
+    /// Resolves once the store can never write again, because its file or directory was deleted or replaced.
+    /// The process must then exit. The store recovers from all other write failures automatically.
+    /// Cancel-safe.
     pub async fn lost(&self) -> MetadataLost {
         let mut lost = self.shared.lost.subscribe();
         match lost.wait_for(Option::is_some).await.map(|lost| lost.clone()) {
             Ok(Some(lost)) => lost,
-            // The sender lives in `self`.
+            // This is unreachable, because `self` owns the sender.
             _ => std::future::pending().await,
         }
     }
@@ -134,10 +139,13 @@ impl EmbeddedStore {
         self.shared.stopped()
     }
 
-    async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<Result<T>>) -> Request) -> Result<T> {
-        let (reply, answer) = oneshot::channel();
+    async fn send_request<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<Result<T>>) -> Request,
+    ) -> Result<T> {
+        let (reply, response) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_| self.stopped())?;
-        answer.await.map_err(|_| self.stopped())?
+        response.await.map_err(|_| self.stopped())?
     }
 }
 
@@ -163,11 +171,11 @@ impl MetadataStore for EmbeddedStore {
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
-        Box::pin(self.ask(|reply| Request::Transact(ops, reply)))
+        Box::pin(self.send_request(|reply| Request::Transact(ops, reply)))
     }
 
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {
-        Box::pin(self.ask(|reply| Request::Sequence(parent.to_owned(), reply)))
+        Box::pin(self.send_request(|reply| Request::Sequence(parent.to_owned(), reply)))
     }
 
     fn watch(&self, prefix: &str) -> Watch {
@@ -194,11 +202,11 @@ impl MetadataStore for EmbeddedStore {
             Ok(Lease::new(id, lost, move || {
                 shared.leases(|leases| {
                     if !leases.stopped {
-                        leases.given_up.push(id);
+                        leases.revoked.push(id);
                     }
                 });
                 if let Some(requests) = requests.upgrade() {
-                    // A full queue wakes the writer just as well.
+                    // If the queue is full, the writer thread is about to run anyway.
                     let _ = requests.try_send(Request::EndLeases);
                 }
             }))
@@ -237,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_put_is_there_after_reopening_but_not_ephemeral_keys() {
+    async fn persistent_keys_survive_reopening_and_ephemeral_keys_do_not() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = EmbeddedStore::open(dir.path()).expect("a store");
         store.put("/a", "1".into(), Expect::Any).await.expect("put");
@@ -257,11 +265,11 @@ mod tests {
         let value = store.get("/c").await.expect("get").expect("a value");
         assert_eq!((value.bytes, value.version, value.lease), (Bytes::from("kept"), version_of_c, None));
         let later = store.put("/c", "new".into(), Expect::Any).await.expect("put");
-        assert!(later > version_of_a && later > version_of_c, "no version is given twice");
+        assert!(later > version_of_a && later > version_of_c, "versions are never reused");
     }
 
     #[tokio::test]
-    async fn a_refused_writer_finds_the_change_it_lost_against() {
+    async fn a_conflicting_writer_can_read_the_winning_change() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = EmbeddedStore::open(dir.path()).expect("a store");
         for round in 0..50 {
@@ -282,14 +290,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_a_store_that_has_gone() {
+    async fn leases_and_watches_end_when_the_store_is_dropped() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = EmbeddedStore::open(dir.path()).expect("a store");
         let mut watch = store.watch("/");
-        let (kept, given_up) = (store.grant_lease(TTL).await, store.grant_lease(TTL).await);
+        let (kept, revoked) = (store.grant_lease(TTL).await, store.grant_lease(TTL).await);
         drop(store);
         assert_eq!(watch.next().await, None);
         kept.expect("a lease").lost().await;
-        given_up.expect("a lease").revoke().await;
+        revoked.expect("a lease").revoke().await;
     }
 }

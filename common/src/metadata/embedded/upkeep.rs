@@ -1,154 +1,174 @@
-//! The store's file when writes fail: it is opened again and compared with what readers saw.
+//! Recovers the store's file after a failed write, by reopening it and comparing it with the state that
+//! readers saw.
 //!
-//! Called by the writer only. Never creates a new file, and never writes a change twice or half.
+//! Only the writer thread calls this module. Recovery never creates a new file, and never applies a change
+//! twice or in part.
 
 use super::super::tree::{Change, Outcome, Tree};
-use super::file::{self, Make, OpenDatabase, Records};
+use super::file::{self, CreateMode, OpenDatabase, Records};
 use super::{MetadataLost, OpenError};
 use crate::clock::SharedClock;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Pause after a failed write, and between checks that the file is still in its place.
-pub(super) const PAUSE: Duration = Duration::from_secs(1);
+/// Backoff after a failed write, and the interval between checks that the file has not been deleted or
+/// replaced.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without a failed write until the failure counts as over: on a full disk small writes succeed now and
-/// then.
-const CALM: Duration = Duration::from_secs(5);
+/// Time without a failed write after which a failure counts as over. One success is not enough, because small
+/// writes occasionally succeed on a full disk.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The store's database file, with the state needed to recover from failed writes.
 pub(super) struct File {
     path: PathBuf,
-    /// Device and inode of the file.
+    /// The device and inode number of the file when it was first opened.
     identity: (u64, u64),
     database: OpenDatabase,
     clock: SharedClock,
-    /// `None` while it could not be opened again.
+    /// The open database, or `None` after a failed write until it has been reopened.
     records: Option<Records>,
-    /// Set from a failed write until writes have succeeded for [`CALM`].
-    trouble: Option<Trouble>,
-    looked: Duration,
+    /// The ongoing write failure. Set from a failed write until writes have succeeded for
+    /// [`RECOVERY_PERIOD`].
+    failure: Option<WriteFailure>,
+    checked_at: Duration,
 }
 
-/// Why nothing is written.
-struct Trouble {
+/// The state of an ongoing write failure.
+struct WriteFailure {
     reason: String,
-    /// No write is tried before this.
+    /// Earliest time for the next write attempt.
     until: Duration,
-    /// Changes of the failed write, until it is known whether they are in the file.
+    /// The changes of the failed write, kept until it is known whether they reached the file.
     unsettled: Vec<Change>,
     /// Whether a write has succeeded since the last one that failed.
     wrote: bool,
 }
 
 impl File {
-    /// Opens the file, making it if it is missing, and reads all of it.
+    /// Opens the file, creating it if it is missing, and reads all of it.
     pub(super) fn open(
         path: &Path,
         database: OpenDatabase,
         clock: SharedClock,
     ) -> Result<(Self, Tree), OpenError> {
-        let (records, tree) = Records::open(path, Make::IfMissing, &database)?;
+        let (records, tree) = Records::open(path, CreateMode::IfMissing, &database)?;
         let identity =
             file::identity(path).map_err(|source| OpenError::Io { path: path.to_owned(), source })?;
-        let looked = clock.now();
+        let checked_at = clock.now();
         let (path, records) = (path.to_owned(), Some(records));
-        Ok((Self { path, identity, database, clock, records, trouble: None, looked }, tree))
+        Ok((Self { path, identity, database, clock, records, failure: None, checked_at }, tree))
     }
 
-    /// Whether the content of the file is known. Until then nothing may be planned.
+    /// Returns whether the file's content is known, which it is not after a failed write until the file is
+    /// reopened. No change may be planned while it is unknown.
     pub(super) fn is_settled(&self) -> bool {
         self.records.is_some()
     }
 
-    /// Why a write would be refused without a try.
-    pub(super) fn refusal(&self) -> Option<String> {
-        let trouble = self.trouble.as_ref()?;
-        let waits = self.records.is_none() || self.clock.now() < trouble.until;
-        waits.then(|| trouble.reason.clone())
+    /// Returns the last failure if writes are currently rejected without an attempt.
+    pub(super) fn rejection_reason(&self) -> Option<String> {
+        let failure = self.failure.as_ref()?;
+        let waits = self.records.is_none() || self.clock.now() < failure.until;
+        waits.then(|| failure.reason.clone())
     }
 
-    /// Makes changes durable, all or none. After an error [`settle`](Self::settle) finds out which.
+    /// Writes changes atomically and durably. After an error, [`settle`](Self::settle) determines whether
+    /// they reached the file.
     pub(super) fn write(&mut self, changes: &[Change]) -> Result<(), String> {
-        let Some(records) = &self.records else { return Err(self.refusal().unwrap_or_default()) };
+        let Some(records) = &self.records else { return Err(self.rejection_reason().unwrap_or_default()) };
         match records.write(changes) {
             Ok(()) => {
-                if let Some(trouble) = &mut self.trouble {
-                    trouble.wrote = true;
+                if let Some(failure) = &mut self.failure {
+                    failure.wrote = true;
                 }
                 Ok(())
             }
             Err(error) => {
-                // The database refuses everything from its first failed write or sync on.
+                // After a failed write or sync, the database rejects all operations until it is reopened.
                 self.records = None;
-                let reason = format!("{} cannot be written: {error}", self.path.display());
-                self.note(&reason);
-                if let Some(trouble) = &mut self.trouble {
-                    trouble.unsettled = changes.to_vec();
+                let reason = format!("cannot write {}: {error}", self.path.display());
+                self.record_failure(&reason);
+                if let Some(failure) = &mut self.failure {
+                    failure.unsettled = changes.to_vec();
                 }
                 Err(reason)
             }
         }
     }
 
-    fn note(&mut self, reason: &str) {
-        let until = self.clock.now() + PAUSE;
-        match &mut self.trouble {
-            Some(trouble) => {
-                (trouble.until, trouble.wrote) = (until, false);
-                reason.clone_into(&mut trouble.reason);
+    fn record_failure(&mut self, reason: &str) {
+        let until = self.clock.now() + RETRY_INTERVAL;
+        match &mut self.failure {
+            Some(failure) => {
+                (failure.until, failure.wrote) = (until, false);
+                reason.clone_into(&mut failure.reason);
             }
             None => {
-                tracing::error!(reason, "the metadata store cannot write; it goes on by itself once it can");
-                self.trouble =
-                    Some(Trouble { reason: reason.to_owned(), until, unsettled: Vec::new(), wrote: false });
+                tracing::error!(
+                    reason,
+                    "the metadata store cannot write to its file; writes are rejected and resume \
+                     automatically once the file is writable"
+                );
+                self.failure = Some(WriteFailure {
+                    reason: reason.to_owned(),
+                    until,
+                    unsettled: Vec::new(),
+                    wrote: false,
+                });
             }
         }
     }
 
-    /// Opens the file again if it is closed. Returns the changes that turned out to be in it and that `shown`
-    /// lacks.
+    /// Reopens the file after a failed write. Returns the changes of that write if they reached the file, so
+    /// that the caller can apply them to `shown`, the state that readers see.
     pub(super) fn settle(&mut self, shown: &Tree) -> Result<Vec<Change>, MetadataLost> {
         if self.records.is_some() {
             return Ok(Vec::new());
         }
-        self.look()?;
-        file::forget_cached(&self.path);
-        let (records, found) = match Records::open(&self.path, Make::Never, &self.database) {
+        self.check_identity()?;
+        file::evict_from_page_cache(&self.path);
+        let (records, found) = match Records::open(&self.path, CreateMode::Never, &self.database) {
             Ok(opened) => opened,
             Err(error) => {
-                self.note(&error.to_string());
+                self.record_failure(&error.to_string());
                 return Ok(Vec::new());
             }
         };
-        self.look()?;
-        let unsettled = self.trouble.as_mut().map(|trouble| std::mem::take(&mut trouble.unsettled));
+        self.check_identity()?;
+        let unsettled = self.failure.as_mut().map(|failure| std::mem::take(&mut failure.unsettled));
         let unsettled = unsettled.unwrap_or_default();
         let written = match shown.outcome(&found, &unsettled) {
             Outcome::Written => unsettled,
             Outcome::NotWritten => Vec::new(),
-            Outcome::Foreign => return Err(self.lost("holds something else than this process wrote")),
+            Outcome::Foreign => return Err(self.lost("has contents that this process did not write")),
         };
         self.records = Some(records);
         Ok(written)
     }
 
-    /// Whether it is time to [`look`](Self::look) and to [`settle`](Self::settle) again.
+    /// Returns whether the periodic [`check_identity`](Self::check_identity) and [`settle`](Self::settle) are
+    /// due. Also clears a failure that is over.
     pub(super) fn is_due(&mut self) -> bool {
         let now = self.clock.now();
-        if now < self.looked + PAUSE {
+        if now < self.checked_at + RETRY_INTERVAL {
             return false;
         }
-        self.looked = now;
-        if self.trouble.as_ref().is_some_and(|trouble| trouble.wrote && now >= trouble.until + CALM) {
-            self.trouble = None;
-            tracing::info!(file = %self.path.display(), "the metadata store writes again");
+        self.checked_at = now;
+        if self
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.wrote && now >= failure.until + RECOVERY_PERIOD)
+        {
+            self.failure = None;
+            tracing::info!(file = %self.path.display(), "the metadata store has recovered and accepts writes again");
         }
         true
     }
 
-    /// An error if the path names another file than at the start, or none. A failure to look proves neither.
-    pub(super) fn look(&self) -> Result<(), MetadataLost> {
+    /// Returns an error if the file was deleted or replaced since it was opened. Other errors from the check
+    /// are ignored, because they prove neither.
+    pub(super) fn check_identity(&self) -> Result<(), MetadataLost> {
         match file::identity(&self.path) {
             Ok(found) if found == self.identity => Ok(()),
             Ok(_) => Err(self.lost("was replaced by another file")),

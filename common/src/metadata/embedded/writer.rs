@@ -1,22 +1,22 @@
-//! The writer thread: plans queued transactions as a group, makes the group durable with one commit, and only then
-//! shows it to readers and watchers and answers the callers.
+//! Runs the writer thread. It plans queued transactions as a group and makes the group durable with one
+//! commit. Only then does it publish the changes to readers and watchers and reply to the callers.
 
 use super::super::ops::{Op, Value, Version};
 use super::super::tree::{Change, Pending};
 use super::super::{LeaseId, MetadataError, Result, check_leases};
-use super::upkeep::{File, PAUSE};
+use super::upkeep::{File, RETRY_INTERVAL};
 use super::{MetadataLost, Queue, Shared};
 use crate::clock::SharedClock;
 use std::sync::Arc;
 use tokio::sync::{oneshot, watch};
 
-/// Transactions in one commit: bounds what a crash can leave unknown at once.
+/// Maximum number of transactions in one commit. It bounds how many outcomes a crash can leave unknown.
 const GROUP_MAX: usize = 256;
 
 pub(super) enum Request {
     Transact(Vec<Op>, oneshot::Sender<Result<Vec<Option<Version>>>>),
     Sequence(String, oneshot::Sender<Result<u64>>),
-    /// Leases have been given up: see [`Leases::given_up`](super::Leases::given_up).
+    /// Wakes the writer to process the leases in [`Leases::revoked`](super::Leases::revoked).
     EndLeases,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct Writer {
     file: File,
     shared: Arc<Shared>,
     clock: SharedClock,
-    /// Leases that were given up and whose keys are still to be removed.
+    /// Revoked leases whose keys have not been removed yet.
     ending: Vec<(LeaseId, watch::Sender<bool>)>,
 }
 
@@ -33,12 +33,12 @@ pub(super) struct Writer {
 struct Group {
     changes: Vec<Change>,
     pending: Pending,
-    answers: Vec<Answer>,
+    replies: Vec<Reply>,
 }
 
-/// Answers a caller once its group is durable and readable. A refusal waits too: its cause may be a change of
-/// the same group, which the caller must see when it reads again.
-type Answer = Box<dyn FnOnce(Result<()>)>;
+/// A callback that replies to a caller once its group is durable and visible. A rejection waits too, because
+/// its cause may be a change in the same group, which the caller must see when it reads again.
+type Reply = Box<dyn FnOnce(Result<()>)>;
 
 impl Group {
     fn accept(&mut self, changes: Vec<Change>) {
@@ -48,8 +48,8 @@ impl Group {
         }
     }
 
-    fn answer<T: 'static>(&mut self, reply: oneshot::Sender<Result<T>>, planned: Result<T>) {
-        self.answers.push(Box::new(|committed| drop(reply.send(committed.and(planned)))));
+    fn respond<T: 'static>(&mut self, reply: oneshot::Sender<Result<T>>, planned: Result<T>) {
+        self.replies.push(Box::new(|committed| drop(reply.send(committed.and(planned)))));
     }
 }
 
@@ -60,10 +60,11 @@ impl Writer {
 
     /// Serves requests until the last store is dropped, or the file is lost.
     pub(super) async fn run(mut self, mut queue: Queue) {
-        // Callers whose requests are dropped with `requests` read the reason, which must be there first.
+        // `requests` outlives `serve`, so that the failure is recorded before pending requests are dropped
+        // and their callers read it.
         let mut requests = Vec::with_capacity(GROUP_MAX);
         if let Err(lost) = self.serve(&mut queue, &mut requests).await {
-            tracing::error!(%lost, "the metadata store ends");
+            tracing::error!(%lost, "the metadata store has lost its file and is stopping permanently");
             self.shared.lost.send_replace(Some(lost));
         }
     }
@@ -79,10 +80,10 @@ impl Writer {
                 received = queue.recv_many(requests, GROUP_MAX) => if received == 0 {
                     return Ok(());
                 },
-                () = self.clock.sleep(PAUSE) => {}
+                () = self.clock.sleep(RETRY_INTERVAL) => {}
             }
             if self.file.is_due() {
-                self.file.look()?;
+                self.file.check_identity()?;
                 self.settle()?;
             }
             self.serve_group(requests.drain(..))?;
@@ -111,15 +112,16 @@ impl Writer {
         } else {
             self.ending = ended;
         }
-        // A caller that hears of a failure may read at once, so the outcome is settled first.
+        // A caller that receives an error may read at once, so the outcome of the write is determined before
+        // replying.
         let settled = self.settle();
-        for answer in group.answers {
-            answer(outcome.clone());
+        for respond in group.replies {
+            respond(outcome.clone());
         }
         settled
     }
 
-    /// Finds out what became of the changes of a failed write, and shows them if they are durable after all.
+    /// Determines the outcome of a failed write, and publishes its changes if they reached the file.
     fn settle(&mut self) -> std::result::Result<(), MetadataLost> {
         if !self.file.is_settled() {
             let written = self.shared.read(|shown| self.file.settle(shown))?;
@@ -135,35 +137,35 @@ impl Writer {
                 let planned = check_leases(&ops, alive)
                     .and_then(|()| self.shared.read(|tree| tree.plan(&group.pending, ops)));
                 let planned = self.accept(group, planned);
-                group.answer(reply, planned);
+                group.respond(reply, planned);
             }
             Request::Sequence(parent, reply) => {
                 let planned = self.shared.read(|tree| tree.plan_sequence(&group.pending, &parent));
                 let planned = self.accept(group, planned);
-                group.answer(reply, planned);
+                group.respond(reply, planned);
             }
             Request::EndLeases => {}
         }
     }
 
-    /// Adds planned changes to the group, unless they need the file while it takes nothing.
+    /// Adds planned changes to the group. Rejects them if they need the file while it cannot be written.
     fn accept<T>(&self, group: &mut Group, planned: Result<(Vec<Change>, T)>) -> Result<T> {
-        let (changes, answer) = planned?;
-        if let Some(reason) = self.file.refusal()
+        let (changes, respond) = planned?;
+        if let Some(reason) = self.file.rejection_reason()
             && !(self.file.is_settled() && changes.iter().all(|change| self.stays_in_memory(change)))
         {
             return Err(MetadataError::Unavailable(reason));
         }
         group.accept(changes);
-        Ok(answer)
+        Ok(respond)
     }
 
-    /// Ends the leases that were given up. They count as ended from here on; `Lease::revoke` returns once
-    /// their keys are gone.
+    /// Plans the removal of the keys of revoked leases. The leases count as ended from here on, and
+    /// `Lease::revoke` returns once their keys are removed.
     fn plan_lease_ends(&mut self, group: &mut Group) {
         self.shared.leases(|leases| {
-            let given_up = std::mem::take(&mut leases.given_up);
-            self.ending.extend(given_up.into_iter().filter_map(|id| Some((id, leases.alive.remove(&id)?))));
+            let revoked = std::mem::take(&mut leases.revoked);
+            self.ending.extend(revoked.into_iter().filter_map(|id| Some((id, leases.alive.remove(&id)?))));
         });
         for (lease, _) in &self.ending {
             let changes = self.shared.read(|tree| tree.plan_lease_end(&group.pending, *lease));
@@ -178,7 +180,7 @@ impl Writer {
         self.file.write(changes).map_err(MetadataError::Unavailable)
     }
 
-    /// True for a change of an ephemeral key that the file does not know.
+    /// Returns whether a change affects only an ephemeral key, and so needs no write to the file.
     fn stays_in_memory(&self, change: &Change) -> bool {
         let ephemeral = |value: &Value| value.lease.is_some();
         let before = self.shared.read(|tree| tree.get(&change.key).map(ephemeral));
@@ -199,7 +201,7 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// Leases and watches end with the writer, however it ends.
+    /// Ends all leases and watches, whatever the reason for which the writer stops.
     fn drop(&mut self) {
         self.shared.stop();
     }

@@ -1,63 +1,65 @@
-//! Settings of the etcd client, and the URL forms in which they are written.
+//! Defines the settings of the etcd client, and parses metadata store URLs.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::net::tls::{TlsClientConfig, TlsError, TlsIdentity};
 
-/// Scheme of a plain `host:port` list.
-const OURS: &str = "etcd://";
-/// Scheme before full `http(s)://` endpoints, as Pulsar writes it.
-const PULSARS: &str = "etcd:";
-/// What BookKeeper's side of Pulsar puts before that.
-const BOOKKEEPERS: &str = "metadata-store:";
-/// etcd's own port for clients.
-const PORT: u16 = 2379;
+/// The URL prefix for a plain list of `host:port` members.
+const PLAIN_PREFIX: &str = "etcd://";
+/// Pulsar's URL prefix, which is followed by full `http(s)://` endpoints.
+const PULSAR_PREFIX: &str = "etcd:";
+/// The additional prefix that Pulsar uses in the metadata URL for BookKeeper.
+const BOOKKEEPER_PREFIX: &str = "metadata-store:";
+/// The default client port of etcd.
+const DEFAULT_PORT: u16 = 2379;
 
-/// How to reach an etcd cluster.
+/// The settings for connecting to an etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdConfig {
-    /// Members as `http://host:port` or `https://host:port`, at least one. Requests go to any that answers.
+    /// The members as `http://host:port` or `https://host:port`. At least one is required. Requests go to any
+    /// member that responds.
     pub endpoints: Vec<String>,
-    /// Name and password, where etcd's authentication is on.
+    /// The user name and password, if etcd has authentication enabled.
     pub user: Option<EtcdUser>,
-    /// File with the user's password, read at each login, so that a changed password needs no restart.
-    /// Without it the password of [`user`](Self::user) is used.
+    /// Path of a file with the user's password. It is read at each login, so a changed password needs no
+    /// restart. Without a file, the password in [`user`](Self::user) is used.
     pub password_file: Option<PathBuf>,
-    /// TLS. Needed for `https` endpoints, refused for others.
+    /// The TLS settings. They are required for `https` endpoints and rejected for others.
     pub tls: Option<EtcdTls>,
-    /// How long an operation may take in all, retries included, before it is
-    /// [`Unavailable`](crate::metadata::MetadataError::Unavailable). Default 10 s: a change of etcd's leader takes up to 3 s.
+    /// Total timeout of an operation, including retries, after which it fails as
+    /// [`Unavailable`](crate::metadata::MetadataError::Unavailable). The default is 10 s, because a leader
+    /// election in etcd takes up to 3 s.
     pub limit: Duration,
 }
 
-/// A user of etcd.
+/// The credentials of an etcd user.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EtcdUser {
-    /// The name.
+    /// The user name.
     pub name: String,
-    /// The password.
+    /// The user's password.
     pub password: String,
 }
 
 impl std::fmt::Debug for EtcdUser {
-    /// Never shows the password: settings end up in logs.
+    /// Formats the user without the password, because settings end up in logs.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "EtcdUser({})", self.name)
     }
 }
 
-/// PEM texts for TLS.
+/// The PEM-encoded certificates and key for TLS connections to etcd.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EtcdTls {
-    /// The authorities that etcd's certificate may come from.
+    /// The CA certificates that are trusted to sign etcd's certificate.
     pub authority: Vec<u8>,
-    /// Our certificate and its key, where etcd asks clients for one.
+    /// The client certificate and its private key, if etcd requires client certificates.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl EtcdTls {
-    /// Reads the files with the same checks as every other TLS link. Blocks for as long as the file system does.
+    /// Reads the TLS files, with the same validation as for all other TLS connections. Blocks on file IO.
     pub fn read(files: &TlsClientConfig) -> Result<Self, TlsError> {
         let identity = files.identity.as_ref().map(TlsIdentity::chain_and_key_pem).transpose()?;
         Ok(Self { authority: files.authorities_pem()?, identity })
@@ -65,34 +67,35 @@ impl EtcdTls {
 }
 
 impl std::fmt::Debug for EtcdTls {
-    /// Never shows the key.
+    /// Formats the settings without the private key.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("EtcdTls").field("identity", &self.identity.is_some()).finish_non_exhaustive()
     }
 }
 
-/// A URL that names no etcd cluster. The text is one line that says what to write.
+/// The error for an invalid etcd URL. The message is one line and shows the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{url}' names no etcd cluster: {reason}: write etcd://host:2379[,host:2379...]")]
+#[error("'{url}' is not a valid etcd URL: {reason}; use etcd://host:2379[,host:2379...]")]
 pub struct EtcdUrlError {
     url: String,
     reason: String,
 }
 
 impl EtcdConfig {
-    /// A cluster with these members and the defaults for all else.
+    /// Creates a configuration with these members and default values for all other settings.
     pub fn new(endpoints: Vec<String>) -> Self {
         Self { endpoints, user: None, password_file: None, tls: None, limit: Duration::from_secs(10) }
     }
 
-    /// Reads `etcd://host:port,…` and Pulsar's `etcd:http://host:port,…` (also with `metadata-store:` before it and with
-    /// `;` between members). A missing port is etcd's 2379.
+    /// Parses `etcd://host:port,…` or Pulsar's `etcd:http://host:port,…`. Also accepts the prefix
+    /// `metadata-store:`, and `;` between members. The default port is 2379.
     pub fn parse(url: &str) -> Result<Self, EtcdUrlError> {
         let refused = |reason: &str| EtcdUrlError { url: url.to_owned(), reason: reason.to_owned() };
-        let rest = url.strip_prefix(BOOKKEEPERS).unwrap_or(url);
-        let plain = rest.strip_prefix(OURS);
-        let list =
-            plain.or_else(|| rest.strip_prefix(PULSARS)).ok_or_else(|| refused("it is no etcd: URL"))?;
+        let rest = url.strip_prefix(BOOKKEEPER_PREFIX).unwrap_or(url);
+        let plain = rest.strip_prefix(PLAIN_PREFIX);
+        let list = plain
+            .or_else(|| rest.strip_prefix(PULSAR_PREFIX))
+            .ok_or_else(|| refused("the scheme must be etcd:"))?;
         let members = list.split([',', ';']);
         let endpoints = members.map(|member| endpoint(member, plain.is_some()));
         let endpoints: Result<Vec<_>, _> = endpoints.collect();
@@ -100,7 +103,7 @@ impl EtcdConfig {
     }
 }
 
-/// One member as a full `http(s)://host:port`.
+/// Normalises one member to a full `http(s)://host:port` URL.
 fn endpoint(member: &str, plain: bool) -> Result<String, String> {
     let (scheme, address) = match member.split_once("://") {
         Some((scheme @ ("http" | "https"), address)) => (scheme, address),
@@ -108,16 +111,17 @@ fn endpoint(member: &str, plain: bool) -> Result<String, String> {
         _ => return Err(format!("'{member}' must begin with http:// or https://")),
     };
     let address = address.trim_end_matches('/');
-    // Behind a bracketed IPv6 address a port follows the bracket; any other address has one colon at most.
+    // In a bracketed IPv6 address, a port follows the closing bracket. Any other address has at most one
+    // colon.
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => {
-            (host, port.parse().map_err(|_| format!("'{port}' is no port"))?)
+            (host, port.parse().map_err(|_| format!("'{port}' is not a valid port"))?)
         }
-        _ => (address, PORT),
+        _ => (address, DEFAULT_PORT),
     };
     let bracketed = host.starts_with('[') && host.ends_with(']');
     if host.is_empty() || host.contains(['/', '@', '?', '#', ' ']) || (host.contains(':') && !bracketed) {
-        return Err(format!("'{member}' is no host:port"));
+        return Err(format!("'{member}' is not of the form host:port"));
     }
     Ok(format!("{scheme}://{host}:{port}"))
 }
@@ -143,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_member_is_refused_in_one_line() {
+    fn an_invalid_url_is_rejected_with_a_one_line_error() {
         for url in [
             "",
             "zk:host:2181",

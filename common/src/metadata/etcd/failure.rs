@@ -1,43 +1,43 @@
-//! Classifies etcd errors: whether the request may be sent again, and which error the caller gets.
+//! Classifies etcd errors to decide whether a request may be retried, and which error the caller gets.
 
 use super::super::error::MetadataError;
 use etcd_client::Error;
 use std::error::Error as _;
 use tonic::{Code, Status};
 
-/// Whether a request may be repeated after an error.
+/// The policy for retrying a request after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Repeat {
-    /// It changes nothing, or doing it twice does no harm.
-    Freely,
-    /// Only when etcd certainly has not seen it.
-    IfUnseen,
+pub(super) enum Retry {
+    /// Retry after any transient error, because the request is read-only or idempotent.
+    Always,
+    /// Retry only if etcd certainly has not applied the request.
+    IfNotApplied,
 }
 
-impl Repeat {
-    /// Whether to try again after this error.
+impl Retry {
+    /// Returns whether the request should be retried after this error.
     pub(super) fn after(self, error: &Error) -> bool {
         match self {
-            Repeat::Freely => unseen(error) || transient(error),
-            Repeat::IfUnseen => unseen(error),
+            Retry::Always => not_applied(error) || transient(error),
+            Retry::IfNotApplied => not_applied(error),
         }
     }
 }
 
-/// What etcd's operator has to do when its database is full.
-pub(super) const FULL: &str = "etcd's database is full (alarm NOSPACE) and takes nothing new; its operator must run \
-    `etcdctl compact REVISION` (the one that `etcdctl endpoint status -w json` tells), `etcdctl defrag --cluster` and \
-    `etcdctl alarm disarm`; then everything goes on by itself. Automatic compaction prevents it";
+/// The message for a full etcd database, with the steps that fix it.
+pub(super) const FULL: &str = "etcd's database is full (alarm NOSPACE) and rejects writes; run `etcdctl compact REVISION` with the \
+     revision from `etcdctl endpoint status -w json`, then `etcdctl defrag --cluster` and `etcdctl alarm \
+     disarm`; writes then resume automatically. Enable etcd's automatic compaction to prevent this";
 
-/// What to do when etcd does not know our password.
-pub(super) const WRONG_PASSWORD: &str = "etcd refuses the user or the password; write the right password into the \
-    file of --metadata-password-file, which is read again at the next try";
+/// The message for a rejected etcd login, with the steps that fix it.
+pub(super) const WRONG_PASSWORD: &str = "etcd rejected the user name or password; write the correct password to the file given by \
+     --metadata-password-file, which is read again at the next attempt";
 
-/// Texts with which a member turns a request away before it proposes it to the others.
-const TURNED_AWAY: [&str; 2] = ["etcdserver: no leader", "etcdserver: too many requests"];
+/// The error messages with which an etcd member rejects a request before proposing it to the cluster.
+const REJECTED_BEFORE_PROPOSAL: [&str; 2] = ["etcdserver: no leader", "etcdserver: too many requests"];
 
-/// Texts for a token that is missing, has ended, or is older than a change of any user (a JWT tells when it was given). Such a
-/// request was not applied.
+/// The error messages for an auth token that is missing, has expired, or is a JWT issued before the last
+/// change to any user. Such a request was not applied.
 const LOGGED_OUT: [&str; 4] = [
     "etcdserver: invalid auth token",
     "etcdserver: user name is empty",
@@ -45,18 +45,18 @@ const LOGGED_OUT: [&str; 4] = [
     "auth: revision in header is old",
 ];
 
-/// Whether a new login may help.
+/// Returns whether the error means that the auth token is invalid, so that logging in again may help.
 pub(super) fn logged_out(error: &Error) -> bool {
     let Error::GRpcStatus(status) = error else { return false };
     status.code() == Code::Unauthenticated || LOGGED_OUT.contains(&status.message())
 }
 
-/// Whether a login was refused.
+/// Returns whether etcd rejected a login's user name or password.
 pub(super) fn wrong_password(status: &Status) -> bool {
     status.message().contains("authentication failed")
 }
 
-/// Whether etcd refuses to grow.
+/// Returns whether the error means that etcd's database has reached its size quota.
 pub(super) fn full(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if is_full(status))
 }
@@ -65,13 +65,13 @@ fn is_full(status: &Status) -> bool {
     status.message().contains("database space exceeded")
 }
 
-/// Whether the request certainly was not applied.
-fn unseen(error: &Error) -> bool {
+/// Returns whether the request certainly was not applied.
+fn not_applied(error: &Error) -> bool {
     let Error::GRpcStatus(status) = error else { return false };
-    TURNED_AWAY.contains(&status.message()) || never_connected(status)
+    REJECTED_BEFORE_PROPOSAL.contains(&status.message()) || never_connected(status)
 }
 
-/// Whether there was no connection to send it over.
+/// Returns whether the request failed because no connection could be established, so that it was never sent.
 fn never_connected(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
@@ -83,7 +83,7 @@ fn never_connected(status: &Status) -> bool {
     false
 }
 
-/// Whether another try may go better.
+/// Returns whether the error is transient, so that a retry may succeed.
 pub(super) fn transient(error: &Error) -> bool {
     match error {
         Error::TransportError(_) | Error::IoError(_) => true,
@@ -95,17 +95,18 @@ pub(super) fn transient(error: &Error) -> bool {
     }
 }
 
-/// What the caller is told.
+/// Converts an etcd client error into the error that the caller gets.
 pub(super) fn describe(error: Error) -> MetadataError {
     match error {
         Error::GRpcStatus(status) => from_status(&status),
-        Error::TransportError(error) => MetadataError::Unavailable(format!("etcd: {}", causes(&error))),
+        Error::TransportError(error) => MetadataError::Unavailable(format!("etcd: {}", root_cause(&error))),
         other => MetadataError::Unavailable(format!("etcd: {other}")),
     }
 }
 
 fn from_status(status: &Status) -> MetadataError {
-    // Callers retry on `Unavailable`, which is right for both: they end without our doing.
+    // A full database and a wrong password are both reported as `Unavailable`, so that callers retry until an
+    // operator fixes the cause.
     if is_full(status) {
         return MetadataError::Unavailable(FULL.into());
     }
@@ -125,25 +126,26 @@ fn from_status(status: &Status) -> MetadataError {
     }
 }
 
-/// Whether etcd says that the revision asked for is gone.
+/// Returns whether the error means that the requested revision has been compacted.
 pub(super) fn compacted(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.code() == Code::OutOfRange)
 }
 
-/// The message and, of a failed connection, the cause at the end of the chain, which is the one that helps.
+/// Returns the status message, followed by the root cause if there is one. For a failed connection the root
+/// cause is the useful part.
 fn message(status: &Status) -> String {
     let message = status.message().trim_start_matches("etcdserver: ");
     match status.source() {
         Some(error) => {
-            let cause = causes(error);
+            let cause = root_cause(error);
             if message.contains(&cause) { message.to_owned() } else { format!("{message}: {cause}") }
         }
         None => message.to_owned(),
     }
 }
 
-/// The last cause.
-fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+/// Returns the message of the last error in the chain of sources.
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(cause) = last.source() {
         last = cause;
@@ -162,26 +164,29 @@ mod tests {
     #[test]
     fn a_write_is_repeated_only_when_etcd_cannot_have_seen_it() {
         let lost = status(Code::Unavailable, "etcdserver: request timed out");
-        assert!(Repeat::Freely.after(&lost) && !Repeat::IfUnseen.after(&lost));
-        let turned_away = status(Code::Unavailable, "etcdserver: no leader");
-        assert!(Repeat::IfUnseen.after(&turned_away));
+        assert!(Retry::Always.after(&lost) && !Retry::IfNotApplied.after(&lost));
+        let rejected = status(Code::Unavailable, "etcdserver: no leader");
+        assert!(Retry::IfNotApplied.after(&rejected));
         let unreachable = tonic::ConnectError(std::io::Error::other("refused").into());
-        assert!(Repeat::IfUnseen.after(&Error::GRpcStatus(Status::from_error(unreachable.into()))));
-        assert!(!Repeat::Freely.after(&status(Code::PermissionDenied, "etcdserver: permission denied")));
+        assert!(Retry::IfNotApplied.after(&Error::GRpcStatus(Status::from_error(unreachable.into()))));
+        assert!(!Retry::Always.after(&status(Code::PermissionDenied, "etcdserver: permission denied")));
     }
 
     #[test]
-    fn each_kind_of_refusal_is_told_apart() {
-        let told = |code, message| describe(status(code, message));
-        assert_eq!(told(Code::NotFound, "etcdserver: requested lease not found"), MetadataError::LeaseLost);
-        let large = told(Code::InvalidArgument, "etcdserver: request is too large");
+    fn each_status_maps_to_its_metadata_error() {
+        let classify = |code, message| describe(status(code, message));
+        assert_eq!(
+            classify(Code::NotFound, "etcdserver: requested lease not found"),
+            MetadataError::LeaseLost
+        );
+        let large = classify(Code::InvalidArgument, "etcdserver: request is too large");
         assert_eq!(large, MetadataError::Refused("etcd: request is too large".into()));
-        let away = told(Code::Unavailable, "etcdserver: request timed out");
-        assert_eq!(away, MetadataError::Unavailable("etcd: request timed out".into()));
+        let unavailable = classify(Code::Unavailable, "etcdserver: request timed out");
+        assert_eq!(unavailable, MetadataError::Unavailable("etcd: request timed out".into()));
     }
 
     #[test]
-    fn a_full_database_is_an_outage_that_names_the_way_out() {
+    fn a_full_database_is_unavailable_and_the_error_names_the_fix() {
         let full = describe(status(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
         let MetadataError::Unavailable(text) = full else { panic!("{full:?}") };
         for step in ["compact", "defrag", "alarm disarm"] {
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_token_is_no_refusal() {
+    fn an_old_token_triggers_a_new_login() {
         for (code, said) in [
             (Code::Unauthenticated, "etcdserver: invalid auth token"),
             (Code::InvalidArgument, "etcdserver: revision of auth store is old"),

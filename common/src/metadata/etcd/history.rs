@@ -1,48 +1,50 @@
-//! The newest revision of the cluster, and whether the cluster was restored from a backup.
+//! Tracks the newest known revision of the etcd cluster, and detects a restore from a backup.
 //!
-//! After a restore revisions are counted on from those of the backup. A watch from the newest revision known
-//! would miss every change until the old number is reached again, and leases may exist without their keys.
+//! After a restore, revisions continue from the backup's revision. A watch from the newest known revision
+//! would miss every change until that number is reached again, and leases may exist without their keys.
 
 use etcd_client::ResponseHeader;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What was known at some moment.
+/// A snapshot of this client's knowledge of the etcd cluster: its id, newest revision and number of restores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Known {
-    /// Every change that this store's callers know of has at most this revision.
+pub(super) struct ClusterView {
+    /// The newest known revision. No caller of this store has seen a later change.
     pub(super) newest: i64,
-    /// Restores that this process has noticed.
+    /// Number of restores from a backup that this process has detected.
     restores: u64,
     cluster: u64,
 }
 
-/// See the module. Clones share it.
+/// A tracker of the cluster's newest revision that detects restores. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    known: Arc<watch::Sender<Known>>,
+    known: Arc<watch::Sender<ClusterView>>,
 }
 
 impl History {
-    /// The current state. Call it before a request whose answer goes to [`take`](Self::take).
-    pub(super) fn known(&self) -> Known {
+    /// Returns the current state. Call this before sending a request whose response is passed to
+    /// [`observe`](Self::observe).
+    pub(super) fn known(&self) -> ClusterView {
         *self.known.borrow()
     }
 
-    /// Takes the header of an answer that sees everything committed before its request was sent: that of a read or a write.
-    pub(super) fn take(&self, asked: Known, header: &ResponseHeader) {
-        self.learn(asked, header.cluster_id(), header.revision());
+    /// Records the revision in the header of a linearizable read or a write, and detects a restore. `before`
+    /// is the state from before the request was sent.
+    pub(super) fn observe(&self, before: ClusterView, header: &ResponseHeader) {
+        self.learn(before, header.cluster_id(), header.revision());
     }
 
-    fn learn(&self, asked: Known, cluster: u64, revision: i64) {
+    fn learn(&self, before: ClusterView, cluster: u64, revision: i64) {
         let restored = self.known.send_if_modified(|known| {
-            // An answer from before a restore tells nothing of the time after it.
-            if asked.restores != known.restores {
+            // The response to a request that was sent before the last detected restore is ignored.
+            if before.restores != known.restores {
                 return false;
             }
             let another = known.cluster != 0 && known.cluster != cluster;
             known.cluster = cluster;
-            if revision < asked.newest || another {
+            if revision < before.newest || another {
                 known.restores += 1;
                 known.newest = revision;
                 return true;
@@ -53,25 +55,27 @@ impl History {
         if restored {
             tracing::warn!(
                 revision,
-                known = asked.newest,
-                "etcd was put back to an older state: everything is read again"
+                known = before.newest,
+                "etcd was restored to an older state; rereading all metadata and revoking this process's \
+                 leases"
             );
         }
     }
 
-    /// Takes a revision that may be older than the newest, learnt when `asked` was known.
-    pub(super) fn raise(&self, asked: Known, revision: i64) {
+    /// Raises the newest known revision to `revision`, which may come from a lagging member. Does nothing if
+    /// a restore was detected since `before`.
+    pub(super) fn raise(&self, before: ClusterView, revision: i64) {
         self.known.send_if_modified(|known| {
-            if asked.restores == known.restores {
+            if before.restores == known.restores {
                 known.newest = known.newest.max(revision);
             }
             false
         });
     }
 
-    /// Resolves once the cluster was restored after `known`. Cancel-safe.
-    pub(super) async fn restored_since(&self, known: Known) {
-        // The sender lives in `self`, so waiting cannot fail.
+    /// Resolves once a restore is detected after the snapshot `known` was taken. Cancel-safe.
+    pub(super) async fn restored_since(&self, known: ClusterView) {
+        // `self` owns the sender, so waiting cannot fail.
         let _ = self.known.subscribe().wait_for(|now| now.restores != known.restores).await;
     }
 }
@@ -82,20 +86,20 @@ mod tests {
     use futures::FutureExt as _;
 
     #[test]
-    fn an_older_revision_than_was_known_when_it_was_asked_for_is_a_restore() {
+    fn a_revision_older_than_the_one_known_at_request_time_is_a_restore() {
         let history = History::default();
         let start = history.known();
         history.learn(start, 7, 100);
-        let asked = history.known();
-        // Answers under way may overtake each other.
+        let before = history.known();
+        // Responses to concurrent requests may arrive out of order.
         history.learn(start, 7, 90);
-        history.learn(asked, 7, 120);
-        assert_eq!((history.known().newest, history.restored_since(asked).now_or_never()), (120, None));
+        history.learn(before, 7, 120);
+        assert_eq!((history.known().newest, history.restored_since(before).now_or_never()), (120, None));
 
         let late = history.known();
         history.learn(late, 7, 50);
-        assert_eq!((history.known().newest, history.restored_since(asked).now_or_never()), (50, Some(())));
-        // An answer to an earlier request tells nothing more.
+        assert_eq!((history.known().newest, history.restored_since(before).now_or_never()), (50, Some(())));
+        // Responses to requests from before the restore are ignored.
         let after = history.known();
         history.learn(late, 7, 51);
         history.learn(late, 7, 130);

@@ -1,32 +1,32 @@
-//! A lease, kept alive by a task until it is given up or can no longer be relied on.
+//! Keeps an etcd lease alive in a background task, until the lease is revoked or may have expired.
 
 use super::super::error::MetadataError;
 use super::super::lease::{Lease, LeaseId};
-use super::failure::{Repeat, describe};
-use super::history::Known;
-use super::link::{Answer, Asked, Link, within};
+use super::failure::{Retry, describe};
+use super::history::ClusterView;
+use super::link::{EtcdResponse, Link, RequestContext, with_timeout};
 use crate::shutdown::Signal;
 use etcd_client::{Error, LeaseGrantResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The shortest lease that etcd's whole seconds allow.
+/// Minimum lease TTL in seconds. etcd supports only whole seconds.
 const TTL_MIN_S: i64 = 1;
-/// Renewals in the life of a lease: two may be lost.
-const RENEWALS: u32 = 3;
-/// Between two tries to renew over a new stream.
-const PAUSE: Duration = Duration::from_millis(300);
-/// For giving up a lease; a cluster that is away longer ends it by itself.
-const REVOKE_MAX: Duration = Duration::from_secs(3);
+/// Number of renewals per TTL. The lease survives the loss of two in a row.
+const RENEWALS_PER_TTL: u32 = 3;
+/// Delay before a failed renewal or revocation is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// Timeout for revoking a lease. If etcd is unavailable for longer, the lease is left to expire.
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A lease that etcd counts from `sent` on or later.
+/// A lease grant and the time at which its request was sent. etcd starts the TTL no earlier than that.
 struct Granted {
     sent: Duration,
-    answer: LeaseGrantResponse,
+    response: LeaseGrantResponse,
 }
 
-impl Answer for Granted {
-    /// The member that answers may lag behind.
+impl EtcdResponse for Granted {
+    /// Returns `None`, because the member that granted the lease may lag behind the cluster.
     fn newest(&self) -> Option<&ResponseHeader> {
         None
     }
@@ -40,110 +40,120 @@ pub(super) async fn grant(
 ) -> Result<Lease, MetadataError> {
     let seconds = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX).max(TTL_MIN_S);
     let known = link.history().known();
-    // Safe to repeat: a lease whose grant was not answered ends by itself. Time counts from the try that was
-    // answered.
+    // Retrying is safe, because a lease whose response was lost simply expires. The TTL counts from the
+    // attempt that succeeded.
     let grant = |_| {
         let (sent, mut leases) = (link.clock().now(), link.client().lease_client());
-        async move { Ok(Granted { sent, answer: leases.grant(seconds, None).await? }) }
+        async move { Ok(Granted { sent, response: leases.grant(seconds, None).await? }) }
     };
-    let Granted { sent, answer: granted } = link.ask(Repeat::Freely, grant).await?;
+    let Granted { sent, response: granted } = link.send(Retry::Always, grant).await?;
     let ttl = Duration::from_secs(u64::try_from(granted.ttl()).unwrap_or(0));
     let (ended, lost) = watch::channel(false);
-    let given_up = Signal::new();
-    let keeper = Keeper { link, id: granted.id(), ttl, renewed: sent, known };
-    runtime.spawn(keeper.run(given_up.clone(), ended));
-    Ok(Lease::new(LeaseId(granted.id()), lost, move || given_up.give()))
+    let revoked = Signal::new();
+    let keeper = LeaseRenewer { link, id: granted.id(), ttl, renewed: sent, known };
+    runtime.spawn(keeper.run(revoked.clone(), ended));
+    Ok(Lease::new(LeaseId(granted.id()), lost, move || revoked.give()))
 }
 
-/// Keeps one lease alive.
-struct Keeper {
+/// The background task that renews one lease.
+struct LeaseRenewer {
     link: Link,
     id: i64,
     ttl: Duration,
-    /// When the last renewal that was answered was sent: etcd counts from then on or later.
+    /// Time at which the last successful renewal was sent. etcd restarted the TTL no earlier than that.
     renewed: Duration,
-    /// What was known of the cluster when the lease was granted.
-    known: Known,
+    /// The view of the cluster when the lease was granted, used to detect a restore.
+    known: ClusterView,
 }
 
-impl Keeper {
-    async fn run(mut self, given_up: Signal, ended: watch::Sender<bool>) {
+impl LeaseRenewer {
+    async fn run(mut self, revoked: Signal, ended: watch::Sender<bool>) {
         let history = self.link.history().clone();
         tokio::select! {
-            () = given_up.given() => self.revoke().await,
-            // After a restore the lease may be missing, or exist without the keys put since. Its holder must
-            // put them all again under a new one.
+            () = revoked.given() => self.revoke().await,
+            // After a restore, the lease may be missing or may lack keys that were written after the backup.
+            // Its holder must write all keys again under a new lease.
             () = history.restored_since(self.known) => self.revoke().await,
-            () = self.keep() => if given_up.is_given() {
+            () = self.keep_renewing() => if revoked.is_given() {
                 self.revoke().await;
             }
         }
         let _ = ended.send(true);
     }
 
-    /// For how long etcd certainly keeps the lease. After that another process may hold its keys.
+    /// Returns the time for which the lease is guaranteed to stay alive. After that, another process may hold
+    /// its keys.
     fn left(&self) -> Duration {
         (self.renewed + self.ttl).saturating_sub(self.link.clock().now())
     }
 
-    /// Returns once the lease has ended, or may have.
-    async fn keep(&mut self) {
-        // A member that has just started answers renewals before it has caught up, and does not know recent
-        // leases. It is believed only after it has answered a read, which waits for that.
+    /// Renews the lease repeatedly, and returns once it has expired or may have.
+    async fn keep_renewing(&mut self) {
+        // A member that has just started responds to renewals before it has caught up, and does not know
+        // recent leases. Its report of an expiry is trusted only after it has served a linearizable read.
         let mut caught_up = false;
         loop {
             let renewed = self.renewed;
             match self.renew_over_a_stream().await {
-                Ended::Expired if caught_up && self.renewed == renewed => {
-                    return tracing::warn!(lease = self.id, "etcd has ended a lease");
+                StreamEnd::Expired if caught_up && self.renewed == renewed => {
+                    return tracing::warn!(
+                        lease = self.id,
+                        "the etcd lease has expired; its ephemeral keys are lost"
+                    );
                 }
-                Ended::Expired => {
-                    caught_up = self.answered(self.link.asked(), self.link.read_newest()).await.is_ok()
+                StreamEnd::Expired => {
+                    caught_up =
+                        self.await_response(self.link.context(), self.link.read_newest()).await.is_ok()
                 }
-                Ended::Broken(reason) => {
-                    tracing::debug!(lease = self.id, reason, "renewing again");
+                StreamEnd::Broken(reason) => {
+                    tracing::debug!(lease = self.id, reason, "could not renew the etcd lease; retrying");
                     caught_up = false;
                 }
             }
             if self.left().is_zero() {
-                return tracing::warn!(lease = self.id, "etcd was away for longer than a lease lives");
+                return tracing::warn!(
+                    lease = self.id,
+                    "etcd was unavailable for longer than the lease's TTL; treating the lease as lost"
+                );
             }
-            self.link.clock().sleep(PAUSE.min(self.left())).await;
+            self.link.clock().sleep(RETRY_DELAY.min(self.left())).await;
         }
     }
 
-    /// What etcd answers to a renewal, if it does in time for another try elsewhere.
-    async fn answered<T>(
+    /// Waits for the response to a renewal request, with a timeout that leaves time to retry on another
+    /// member.
+    async fn await_response<T>(
         &self,
-        asked: Asked,
-        answer: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Ended> {
-        let limit = self.left().min(self.ttl / RENEWALS);
-        match within(&**self.link.clock(), limit, answer).await {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(Error::LeaseKeepAliveError(_))) => Err(Ended::Expired),
+        context: RequestContext,
+        response: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, StreamEnd> {
+        let limit = self.left().min(self.ttl / RENEWALS_PER_TTL);
+        match with_timeout(&**self.link.clock(), limit, response).await {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(Error::LeaseKeepAliveError(_))) => Err(StreamEnd::Expired),
             Some(Err(error)) => {
-                let (Ok(error) | Err(error)) = self.link.mend(asked, error).await;
-                Err(Ended::Broken(describe(error).to_string()))
+                let (Ok(error) | Err(error)) = self.link.prepare_retry(context, error).await;
+                Err(StreamEnd::Broken(describe(error).to_string()))
             }
             None => {
-                self.link.leave(asked);
-                Err(Ended::Broken("no answer".into()))
+                self.link.fail_over(context);
+                Err(StreamEnd::Broken("the renewal timed out".into()))
             }
         }
     }
 
-    async fn renew_over_a_stream(&mut self) -> Ended {
-        let (sent, asked) = (self.link.clock().now(), self.link.asked());
+    async fn renew_over_a_stream(&mut self) -> StreamEnd {
+        let (sent, context) = (self.link.clock().now(), self.link.context());
         let mut leases = self.link.client().lease_client();
-        let (mut keeper, mut answers) = match self.answered(asked, leases.keep_alive(self.id)).await {
+        let (mut keeper, mut responses) = match self.await_response(context, leases.keep_alive(self.id)).await
+        {
             Ok(stream) => stream,
             Err(ended) => return ended,
         };
         self.renewed = sent;
         loop {
-            self.link.clock().sleep(self.ttl / RENEWALS).await;
-            if let Err(ended) = self.renew(asked, &mut keeper, &mut answers).await {
+            self.link.clock().sleep(self.ttl / RENEWALS_PER_TTL).await;
+            if let Err(ended) = self.renew(context, &mut keeper, &mut responses).await {
                 return ended;
             }
         }
@@ -151,25 +161,25 @@ impl Keeper {
 
     async fn renew(
         &mut self,
-        asked: Asked,
+        context: RequestContext,
         keeper: &mut LeaseKeeper,
-        answers: &mut LeaseKeepAliveStream,
-    ) -> Result<(), Ended> {
+        responses: &mut LeaseKeepAliveStream,
+    ) -> Result<(), StreamEnd> {
         let sent = self.link.clock().now();
         let exchange = async {
             match keeper.keep_alive().await {
-                Ok(()) => answers.message().await,
-                // The stream has gone, which tells nothing of the lease.
+                Ok(()) => responses.message().await,
+                // The stream is closed, which does not mean that the lease has expired.
                 Err(_) => Ok(None),
             }
         };
-        match self.answered(asked, exchange).await? {
-            Some(answer) if answer.ttl() > 0 => {
+        match self.await_response(context, exchange).await? {
+            Some(response) if response.ttl() > 0 => {
                 self.renewed = sent;
                 Ok(())
             }
-            Some(_) => Err(Ended::Expired),
-            None => Err(Ended::Broken("the member ended the stream".into())),
+            Some(_) => Err(StreamEnd::Expired),
+            None => Err(StreamEnd::Broken("the etcd member closed the keep-alive stream".into())),
         }
     }
 
@@ -177,32 +187,38 @@ impl Keeper {
         let mut leases = self.link.client().lease_client();
         let revoke = async {
             loop {
-                let asked = self.link.asked();
+                let context = self.link.context();
                 let error = match leases.revoke(self.id).await {
-                    // Its member may lag behind others that have answered.
-                    Ok(answer) => {
-                        let revision = answer.header().map_or(0, ResponseHeader::revision);
+                    // The responding member may lag behind others, so a lower revision does not indicate a
+                    // restore.
+                    Ok(response) => {
+                        let revision = response.header().map_or(0, ResponseHeader::revision);
                         return self.link.history().raise(self.known, revision);
                     }
                     Err(error) => error,
                 };
-                let (Ok(error) | Err(error)) = self.link.mend(asked, error).await;
+                let (Ok(error) | Err(error)) = self.link.prepare_retry(context, error).await;
                 match describe(error) {
                     MetadataError::LeaseLost => return,
-                    error => tracing::debug!(lease = self.id, %error, "giving up a lease again"),
+                    error => {
+                        tracing::debug!(lease = self.id, %error, "could not revoke the etcd lease; retrying")
+                    }
                 }
-                self.link.clock().sleep(PAUSE).await;
+                self.link.clock().sleep(RETRY_DELAY).await;
             }
         };
-        if within(&**self.link.clock(), REVOKE_MAX, revoke).await.is_none() {
-            tracing::warn!(lease = self.id, "etcd did not take a lease back; its keys go when it ends");
+        if with_timeout(&**self.link.clock(), REVOKE_TIMEOUT, revoke).await.is_none() {
+            tracing::warn!(
+                lease = self.id,
+                "timed out revoking the etcd lease; its keys are deleted when it expires"
+            );
         }
     }
 }
 
-/// Why a stream of renewals ended.
-enum Ended {
-    /// etcd knows no such lease.
+/// The reason why a keep-alive stream ended.
+enum StreamEnd {
+    /// etcd does not know the lease.
     Expired,
     /// The connection or the member failed.
     Broken(String),

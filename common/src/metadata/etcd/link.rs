@@ -1,12 +1,13 @@
-//! Requests to the cluster: time limits, retries on other members, and what is learnt from the answers.
+//! Sends requests to the etcd cluster with timeouts and retries on other members, and tracks the revisions in
+//! the responses.
 
 use super::super::{MetadataError, Result};
 use super::config::EtcdConfig;
-use super::failure::{self, Repeat, compacted, describe};
-use super::history::{History, Known};
+use super::failure::{self, Retry, compacted, describe};
+use super::history::{ClusterView, History};
 use super::login::Login;
 use super::members::{Member, Members};
-use super::space::Space;
+use super::space::SpaceAlarm;
 use crate::clock::SharedClock;
 use etcd_client::{
     Channel, Client, ConnectOptions, Error, GetOptions, GetResponse, KvClient, ResponseHeader, TxnResponse,
@@ -16,18 +17,18 @@ use std::pin::pin;
 use std::time::Duration;
 use tower::util::BoxCloneSyncService;
 
-/// For one try. Then another member is asked, if the request may be sent again.
-const TRY_MAX: Duration = Duration::from_secs(4);
-/// Between two tries: the first, and the longest.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Largest answer taken: a page of values at etcd's default limit of 1.5 MiB a value, and a thousand missed changes, which etcd
-/// tells in one message.
-pub(super) const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// Read to learn the revision; whether it exists does not matter.
+/// Timeout for one attempt. After it, a request that may be retried is sent to another member.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Initial and maximum backoff between two attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Maximum size of an etcd response. Fits a page of values at etcd's default limit of 1.5 MiB each, and a
+/// thousand missed changes, which etcd sends to a watch in one message.
+pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// The key that is read to learn the current revision. It does not need to exist.
 const ROOT: &str = "/";
 
-/// A connected client. Clones share it.
+/// A connected etcd client with failover, login and retry handling. Clones share the same connection.
 #[derive(Clone)]
 pub(super) struct Link {
     client: Client,
@@ -35,35 +36,36 @@ pub(super) struct Link {
     members: Members,
     login: Login,
     history: History,
-    space: Space,
+    space: SpaceAlarm,
     clock: SharedClock,
     limit: Duration,
 }
 
-/// An answer of etcd.
-pub(super) trait Answer {
-    /// Its header, if the answer sees everything that was committed before it was asked for.
+/// A response from etcd that may carry the cluster's current revision.
+pub(super) trait EtcdResponse {
+    /// Returns the response header if the response is linearizable, so that its revision is the cluster's
+    /// newest.
     fn newest(&self) -> Option<&ResponseHeader>;
 }
 
-impl Answer for GetResponse {
+impl EtcdResponse for GetResponse {
     fn newest(&self) -> Option<&ResponseHeader> {
         self.header()
     }
 }
 
-impl Answer for TxnResponse {
+impl EtcdResponse for TxnResponse {
     fn newest(&self) -> Option<&ResponseHeader> {
         self.header()
     }
 }
 
-/// What was known before a request was sent: to judge its outcome by.
+/// The client's state when a request was sent, which is needed to interpret the request's outcome.
 #[derive(Clone, Copy)]
-pub(super) struct Asked {
+pub(super) struct RequestContext {
     member: Member,
     logins: u64,
-    known: Known,
+    known: ClusterView,
 }
 
 impl fmt::Debug for Link {
@@ -73,16 +75,17 @@ impl fmt::Debug for Link {
 }
 
 impl Link {
-    /// Connects, proves who we are where etcd asks for it, and learns the revision.
+    /// Connects to the cluster, logs in if etcd requires it, and reads the current revision.
     pub(super) async fn connect(config: &EtcdConfig, clock: SharedClock) -> Result<Self> {
         let members = Members::new(config)?;
         let channel = Channel::Custom(BoxCloneSyncService::new(members.clone()));
-        // A member cut off from the others answers at once that it is, and ends its watches, instead of keeping silent.
+        // With this option, a member that is partitioned from the leader fails requests and watches at once
+        // instead of hanging.
         let options = ConnectOptions::new().with_require_leader(true);
         let client = Client::from_channel(channel, Some(options)).await.map_err(describe)?;
-        let kv = client.kv_client().max_decoding_message_size(ANSWER_BYTES_MAX);
+        let kv = client.kv_client().max_decoding_message_size(RESPONSE_BYTES_MAX);
         let login = Login::new(config, client.clone(), clock.clone());
-        let (history, space) = (History::default(), Space::default());
+        let (history, space) = (History::default(), SpaceAlarm::default());
         let link = Self { client, kv, members, login, history, space, clock, limit: config.limit };
         link.learn_revision().await?;
         Ok(link)
@@ -100,142 +103,156 @@ impl Link {
         &self.history
     }
 
-    pub(super) fn space(&self) -> &Space {
+    pub(super) fn space(&self) -> &SpaceAlarm {
         &self.space
     }
 
-    /// How long an operation may take.
+    /// Returns the total timeout of an operation, including retries.
     pub(super) fn limit(&self) -> Duration {
         self.limit
     }
 
-    /// The cluster's revision as of now.
+    /// Reads and returns the cluster's current revision.
     pub(super) async fn learn_revision(&self) -> Result<i64> {
-        let answer = self.ask(Repeat::Freely, read_newest).await?;
-        answer.header().map(ResponseHeader::revision).ok_or_else(no_header)
+        let response = self.send(Retry::Always, read_newest).await?;
+        response.header().map(ResponseHeader::revision).ok_or_else(no_header)
     }
 
-    /// One try of a read that sees everything that was committed before.
+    /// Makes one attempt at a linearizable read, which succeeds only once the member has caught up.
     pub(super) async fn read_newest(&self) -> std::result::Result<(), Error> {
-        let asked = self.asked();
-        let answer = read_newest(self.kv.clone()).await?;
-        self.learn(asked, &answer);
+        let context = self.context();
+        let response = read_newest(self.kv.clone()).await?;
+        self.learn(context, &response);
         Ok(())
     }
 
-    /// Sends a request until it is answered, refused, or the limit is over. The closure makes one try.
-    pub(super) async fn ask<T: Answer, F>(
+    /// Sends a request, and retries until it succeeds, fails permanently or times out. The closure makes one
+    /// attempt.
+    pub(super) async fn send<T: EtcdResponse, F>(
         &self,
-        repeated: Repeat,
+        retry: Retry,
         request: impl Fn(KvClient) -> F,
     ) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, Error>>,
     {
-        self.repeat(repeated, request).await.map_err(Failed::told)
+        self.send_with_retries(retry, request).await.map_err(RequestFailure::into_metadata_error)
     }
 
-    /// Like [`ask`](Self::ask), for reads at a fixed revision: `None` when that one is compacted away.
-    pub(super) async fn ask_at_revision<T: Answer, F>(
+    /// Sends a read at a fixed revision like [`send`](Self::send). Returns `None` if that revision has been
+    /// compacted.
+    pub(super) async fn send_at_revision<T: EtcdResponse, F>(
         &self,
         request: impl Fn(KvClient) -> F,
     ) -> Result<Option<T>>
     where
         F: Future<Output = std::result::Result<T, Error>>,
     {
-        match self.repeat(Repeat::Freely, request).await {
-            Ok(answer) => Ok(Some(answer)),
-            Err(Failed::Error(error)) if compacted(&error) => Ok(None),
-            Err(failed) => Err(failed.told()),
+        match self.send_with_retries(Retry::Always, request).await {
+            Ok(response) => Ok(Some(response)),
+            Err(RequestFailure::Error(error)) if compacted(&error) => Ok(None),
+            Err(failed) => Err(failed.into_metadata_error()),
         }
     }
 
-    /// Call it before each request.
-    pub(super) fn asked(&self) -> Asked {
-        Asked { member: self.members.current(), logins: self.login.times(), known: self.history.known() }
-    }
-
-    fn learn(&self, asked: Asked, answer: &impl Answer) {
-        if let Some(header) = answer.newest() {
-            self.history.take(asked.known, header);
+    /// Captures the client's current state. Call this before each attempt.
+    pub(super) fn context(&self) -> RequestContext {
+        RequestContext {
+            member: self.members.current(),
+            logins: self.login.count(),
+            known: self.history.known(),
         }
     }
 
-    /// Prepares the next try: logs in again, or moves to the next member. Returns the error to report, which
-    /// is another one if the login was refused.
-    pub(super) async fn mend(&self, asked: Asked, error: Error) -> std::result::Result<Error, Error> {
+    fn learn(&self, context: RequestContext, response: &impl EtcdResponse) {
+        if let Some(header) = response.newest() {
+            self.history.observe(context.known, header);
+        }
+    }
+
+    /// Prepares a retry by logging in again or switching to the next member. Returns `Ok` with the original
+    /// error, or `Err` with the login's error if the login failed.
+    pub(super) async fn prepare_retry(
+        &self,
+        context: RequestContext,
+        error: Error,
+    ) -> std::result::Result<Error, Error> {
         self.space.failed(&error);
         let outcome = if self.login.helps_after(&error) {
-            self.login.again(asked.logins).await.map(|()| error)
+            self.login.relogin(context.logins).await.map(|()| error)
         } else {
             Ok(error)
         };
         let (Ok(last) | Err(last)) = &outcome;
         if failure::transient(last) && !failure::logged_out(last) {
-            self.members.leave(asked.member);
+            self.members.fail_over(context.member);
         }
         outcome
     }
 
-    /// Moves on from a member that does not answer.
-    pub(super) fn leave(&self, asked: Asked) {
-        self.members.leave(asked.member);
+    /// Switches to the next member after the one in `context` did not respond.
+    pub(super) fn fail_over(&self, context: RequestContext) {
+        self.members.fail_over(context.member);
     }
 
-    /// Tries until the limit is over. Then the last error is reported: it says more than "timed out".
-    async fn repeat<T: Answer, F>(
+    /// Retries a request until the operation's timeout. Then returns the last error, which is more
+    /// informative than a plain timeout.
+    async fn send_with_retries<T: EtcdResponse, F>(
         &self,
-        repeated: Repeat,
+        retry: Retry,
         request: impl Fn(KvClient) -> F,
-    ) -> std::result::Result<T, Failed>
+    ) -> std::result::Result<T, RequestFailure>
     where
         F: Future<Output = std::result::Result<T, Error>>,
     {
         let end = self.clock.now() + self.limit;
-        let (mut failed, mut pause) = (Failed::Silent(self.limit), PAUSE_MIN);
+        let (mut failed, mut backoff) = (RequestFailure::TimedOut(self.limit), BACKOFF_MIN);
         loop {
             let left = end.saturating_sub(self.clock.now());
             if left.is_zero() {
                 return Err(failed);
             }
-            let asked = self.asked();
-            match self.attempt(asked, repeated, left, request(self.kv.clone())).await {
-                Some(Ok(answer)) => {
-                    self.learn(asked, &answer);
-                    return Ok(answer);
+            let context = self.context();
+            match self.attempt(context, retry, left, request(self.kv.clone())).await {
+                Some(Ok(response)) => {
+                    self.learn(context, &response);
+                    return Ok(response);
                 }
-                Some(Err(error)) => match self.mend(asked, error).await {
-                    Ok(error) if repeated.after(&error) || self.login.helps_after(&error) => {
-                        failed = Failed::Error(error);
+                Some(Err(error)) => match self.prepare_retry(context, error).await {
+                    Ok(error) if retry.after(&error) || self.login.helps_after(&error) => {
+                        failed = RequestFailure::Error(error);
                     }
-                    Err(error) if failure::transient(&error) => failed = Failed::Error(error),
-                    Ok(error) | Err(error) => return Err(Failed::Error(error)),
+                    Err(error) if failure::transient(&error) => failed = RequestFailure::Error(error),
+                    Ok(error) | Err(error) => return Err(RequestFailure::Error(error)),
                 },
-                None if repeated == Repeat::IfUnseen => return Err(failed),
+                None if retry == Retry::IfNotApplied => return Err(failed),
                 None => {}
             }
-            self.clock.sleep(pause.min(left)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            self.clock.sleep(backoff.min(left)).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// One try, which ends early if there may be another.
+    /// Runs one attempt, and returns `None` on timeout. A request that may be retried times out after
+    /// [`ATTEMPT_TIMEOUT`]; any other gets all the remaining time.
     async fn attempt<T>(
         &self,
-        asked: Asked,
-        repeated: Repeat,
+        context: RequestContext,
+        retry: Retry,
         left: Duration,
         request: impl Future<Output = T>,
     ) -> Option<T> {
         let mut request = pin!(request);
-        let outcome = within(&*self.clock, left.min(TRY_MAX), request.as_mut()).await;
+        let outcome = with_timeout(&*self.clock, left.min(ATTEMPT_TIMEOUT), request.as_mut()).await;
         if outcome.is_some() {
             return outcome;
         }
-        self.leave(asked);
-        match repeated {
-            Repeat::Freely => None,
-            Repeat::IfUnseen => within(&*self.clock, left.saturating_sub(TRY_MAX), request).await,
+        self.fail_over(context);
+        match retry {
+            Retry::Always => None,
+            Retry::IfNotApplied => {
+                with_timeout(&*self.clock, left.saturating_sub(ATTEMPT_TIMEOUT), request).await
+            }
         }
     }
 }
@@ -245,28 +262,30 @@ async fn read_newest(mut kv: KvClient) -> std::result::Result<GetResponse, Error
 }
 
 pub(super) fn no_header() -> MetadataError {
-    MetadataError::Corrupt("etcd: an answer without a header".into())
+    MetadataError::Corrupt("etcd: a response has no header".into())
 }
 
-/// Why repetition ended without an answer.
-enum Failed {
-    /// The last error.
+/// The reason why all attempts of a request failed.
+enum RequestFailure {
+    /// The error of the last failed attempt.
     Error(Error),
-    /// No try came to an end.
-    Silent(Duration),
+    /// Every attempt timed out. The value is the total timeout.
+    TimedOut(Duration),
 }
 
-impl Failed {
-    fn told(self) -> MetadataError {
+impl RequestFailure {
+    fn into_metadata_error(self) -> MetadataError {
         match self {
-            Failed::Error(error) => describe(error),
-            Failed::Silent(limit) => MetadataError::Unavailable(format!("etcd: no answer within {limit:?}")),
+            RequestFailure::Error(error) => describe(error),
+            RequestFailure::TimedOut(limit) => {
+                MetadataError::Unavailable(format!("etcd: no response within {limit:?}"))
+            }
         }
     }
 }
 
-/// The outcome, or `None` once `limit` is over.
-pub(super) async fn within<T>(
+/// Runs `future` with a timeout, and returns `None` if `limit` elapses first.
+pub(super) async fn with_timeout<T>(
     clock: &dyn crate::clock::Clock,
     limit: Duration,
     future: impl Future<Output = T>,

@@ -1,11 +1,11 @@
-//! Logging in to etcd, whenever a request is refused for want of a valid token.
+//! Logs in to etcd whenever a request is rejected because it has no valid auth token.
 //!
-//! Tokens end with their time, with a restart of a member, and (JWT) with any change of any user. The
-//! password is read from its file each time.
+//! A token becomes invalid when it expires, when a member restarts, and, for a JWT, when any user is changed.
+//! The password file is read for every login.
 
 use super::config::{EtcdConfig, EtcdUser};
 use super::failure;
-use super::link::within;
+use super::link::with_timeout;
 use crate::clock::SharedClock;
 use etcd_client::{Client, Error};
 use std::path::PathBuf;
@@ -14,75 +14,78 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// After a refused login. Each costs etcd a tenth of a second of CPU, and every caller would try.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Backoff after a rejected login. Each login costs etcd about 0.1 s of CPU time, and without a backoff every
+/// caller would attempt one.
+const LOGIN_BACKOFF: Duration = Duration::from_secs(1);
 
-/// For the answer of a member.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// Timeout for a login request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How this process proves who it is. Clones share it.
+/// The credentials and login state of an etcd client. Clones share the same state.
 #[derive(Clone)]
 pub(super) struct Login {
     client: Client,
     user: Option<EtcdUser>,
     password_file: Option<PathBuf>,
     clock: SharedClock,
-    /// Successful logins so far.
-    times: Arc<AtomicU64>,
-    /// Locked during a login: when the last one was refused, and why.
+    /// Number of successful logins so far.
+    count: Arc<AtomicU64>,
+    /// The time and status of the last rejected login. The lock is held during a login.
     refused: Arc<Mutex<Option<(Duration, tonic::Status)>>>,
 }
 
 impl Login {
     pub(super) fn new(config: &EtcdConfig, client: Client, clock: SharedClock) -> Self {
         let (user, password_file) = (config.user.clone(), config.password_file.clone());
-        Self { client, user, password_file, clock, times: Arc::default(), refused: Arc::default() }
+        Self { client, user, password_file, clock, count: Arc::default(), refused: Arc::default() }
     }
 
-    /// Successful logins so far. Take it before a request that [`again`](Self::again) may follow.
-    pub(super) fn times(&self) -> u64 {
-        self.times.load(Ordering::Acquire)
+    /// Returns the number of successful logins. Read it before sending a request, and pass it to
+    /// [`relogin`](Self::relogin) if that request fails.
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::Acquire)
     }
 
-    /// Whether a login may help after this error.
+    /// Returns whether logging in again may fix this error.
     pub(super) fn helps_after(&self, error: &Error) -> bool {
         self.user.is_some() && failure::logged_out(error)
     }
 
-    /// Logs in, unless another caller has since the count was `times`.
-    pub(super) async fn again(&self, times: u64) -> Result<(), Error> {
+    /// Logs in, unless another caller has done so since the login count was `count`.
+    pub(super) async fn relogin(&self, count: u64) -> Result<(), Error> {
         let mut refused = self.refused.lock().await;
-        if self.times() != times {
+        if self.count() != count {
             return Ok(());
         }
-        if let Some((at, said)) = &*refused
-            && self.clock.now() < *at + PAUSE
+        if let Some((at, status)) = &*refused
+            && self.clock.now() < *at + LOGIN_BACKOFF
         {
-            return Err(Error::GRpcStatus(said.clone()));
+            return Err(Error::GRpcStatus(status.clone()));
         }
         let user = self.user.as_ref().map(|user| (user.name.clone(), self.password(user)));
-        // It is kept by all clones of the client.
+        // All clones of the client share the new token.
         let mut client = self.client.clone();
-        let answer = within(&*self.clock, ANSWER_MAX, client.update_user(user)).await;
+        let response = with_timeout(&*self.clock, REQUEST_TIMEOUT, client.update_user(user)).await;
         let outcome =
-            answer.unwrap_or_else(|| Err(tonic::Status::unavailable("no answer to a login").into()));
+            response.unwrap_or_else(|| Err(tonic::Status::unavailable("the login request timed out").into()));
         *refused = match &outcome {
             Ok(()) => {
-                self.times.fetch_add(1, Ordering::AcqRel);
+                self.count.fetch_add(1, Ordering::AcqRel);
                 None
             }
-            Err(Error::GRpcStatus(said)) if failure::wrong_password(said) => {
+            Err(Error::GRpcStatus(status)) if failure::wrong_password(status) => {
                 if refused.is_none() {
                     tracing::error!("{}", failure::WRONG_PASSWORD);
                 }
-                Some((self.clock.now(), said.clone()))
+                Some((self.clock.now(), status.clone()))
             }
             Err(_) => None,
         };
         outcome
     }
 
-    /// The file may have been written since the start.
+    /// Returns the current content of the password file, or the configured password if there is no readable
+    /// file.
     fn password(&self, user: &EtcdUser) -> String {
         let file = self.password_file.as_ref();
         let written = file.and_then(|file| std::fs::read(file).ok());

@@ -1,7 +1,8 @@
-//! Which member of the cluster is asked: one for everything, until it fails; then the next.
+//! Selects the etcd member that receives requests. All requests go to one member until it fails, and then to
+//! the next.
 //!
-//! The first request that fails moves all others on, so that a dead member costs one failed try. Other
-//! members have no connection.
+//! The first failed request switches all later ones, so a dead member costs only one failed attempt. No
+//! connections to the other members are opened in advance.
 
 use super::super::{MetadataError, Result};
 use super::config::EtcdConfig;
@@ -18,34 +19,34 @@ use tonic::codegen::http::{Request, Response};
 use tonic::transport::{Channel, Endpoint};
 use tower::{BoxError, Service, ServiceExt as _};
 
-/// For one connection attempt; the next member is tried after it.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Keep-alive probes on a connection with requests or watches under way. etcd accepts one in 5 s, and closes
-/// connections that probe more often.
-const PROBE: Duration = Duration::from_secs(6);
-/// An unanswered probe ends the connection after this.
-const PROBE_ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Timeout for connecting to a member, after which the next member is tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval of keep-alive pings on a connection with active requests or watches. etcd allows one ping per 5
+/// s, and closes connections that ping more often.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(6);
+/// Timeout for a keep-alive ping, after which the connection is closed.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The members, as the one service that etcd's client needs. Clones share it.
+/// The etcd members, presented to the etcd client as a single gRPC service. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(super) struct Members {
     all: Arc<[Channel]>,
     current: Arc<AtomicUsize>,
 }
 
-/// One of the members.
+/// The index of one etcd member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Member(usize);
 
 impl Members {
-    /// Connects to none yet. Must be called in a tokio runtime.
+    /// Creates a lazy channel to each member without connecting. Must be called in a tokio runtime.
     pub(super) fn new(config: &EtcdConfig) -> Result<Self> {
         let tls = tls(config)?;
         let channel = |url: &String| -> std::result::Result<Channel, tonic::transport::Error> {
             let mut endpoint = Endpoint::from_shared(url.clone())?
-                .connect_timeout(CONNECT_MAX)
-                .http2_keep_alive_interval(PROBE)
-                .keep_alive_timeout(PROBE_ANSWER_MAX)
+                .connect_timeout(CONNECT_TIMEOUT)
+                .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
                 .keep_alive_while_idle(false);
             if let Some(tls) = &tls {
                 endpoint = endpoint.tls_config(tls.clone())?;
@@ -54,19 +55,21 @@ impl Members {
         };
         let all = config.endpoints.iter().map(channel).collect::<std::result::Result<Vec<_>, _>>();
         let all = all.map_err(|error| MetadataError::Refused(format!("etcd: {error}")))?;
-        // Spreads processes over the members. Not from `Random`: it need not repeat in a simulation.
+        // A random first member spreads processes over the cluster. It does not come from `Random`, because
+        // simulations need not reproduce it.
         let any = usize::try_from(RandomState::new().build_hasher().finish() >> 32).unwrap_or(0);
         let current = Arc::new(AtomicUsize::new(any % all.len().max(1)));
         Ok(Self { all: all.into(), current })
     }
 
-    /// The member that is asked now.
+    /// Returns the member that currently receives requests.
     pub(super) fn current(&self) -> Member {
         Member(self.current.load(Ordering::Relaxed))
     }
 
-    /// Moves all later requests to the next member, unless `member` has been left already.
-    pub(super) fn leave(&self, member: Member) {
+    /// Sends all later requests to the next member, unless another caller has already switched away from
+    /// `member`.
+    pub(super) fn fail_over(&self, member: Member) {
         let next = (member.0 + 1) % self.all.len();
         let _ = self.current.compare_exchange(member.0, next, Ordering::Relaxed, Ordering::Relaxed);
     }
@@ -91,13 +94,13 @@ fn tls(config: &EtcdConfig) -> Result<Option<TlsOptions>> {
     let secure = config.endpoints.iter().filter(|endpoint| endpoint.starts_with("https://")).count();
     let refused = |reason: &str| Err(MetadataError::Refused(format!("etcd: {reason}")));
     if config.endpoints.is_empty() {
-        return refused("no member is named");
+        return refused("no endpoint is configured");
     }
     if config.tls.is_some() && secure < config.endpoints.len() {
-        return refused("TLS settings need https:// members only");
+        return refused("TLS is configured, so all endpoints must use https://");
     }
     if config.tls.is_none() && secure > 0 {
-        return refused("https:// members need the certificate of the authority that signed theirs");
+        return refused("https:// endpoints need a CA certificate; see --metadata-ca");
     }
     Ok(config.tls.as_ref().map(|tls| {
         let settings = TlsOptions::new().ca_certificate(Certificate::from_pem(&tls.authority));
@@ -113,17 +116,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_member_is_left_once_however_many_notice_that_it_failed() {
+    async fn concurrent_failures_of_a_member_cause_one_failover() {
         let urls = ["a", "b", "c"].map(|host| format!("http://{host}:1"));
         let members = Members::new(&EtcdConfig::new(urls.to_vec())).expect("members");
         let first = members.current();
-        members.leave(first);
+        members.fail_over(first);
         let second = members.current();
-        members.leave(first);
+        members.fail_over(first);
         assert_eq!(members.current(), second);
         assert_ne!(first, second);
-        members.leave(second);
-        members.leave(members.current());
+        members.fail_over(second);
+        members.fail_over(members.current());
         assert_eq!(members.current(), first);
     }
 }

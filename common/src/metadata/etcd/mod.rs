@@ -1,7 +1,7 @@
-//! The store that processes share: an etcd cluster, with keys as Pulsar lays them out there.
+//! Implements the metadata store on an etcd cluster, with keys laid out as Pulsar stores them there.
 //!
-//! Called through [`MetadataStore`] by every role of a cluster. It must never wait without bound, never repeat a write
-//! that etcd may have seen, and never take an unreachable cluster for an empty one.
+//! Every role of a cluster calls it through [`MetadataStore`]. It must never wait without a timeout, never
+//! retry a write that etcd may have received, and never report an unreachable cluster as empty.
 
 mod config;
 mod failure;
@@ -25,28 +25,27 @@ use super::{MetadataError, MetadataStore, Result};
 use crate::clock::SharedClock;
 use crate::shutdown::Signal;
 use etcd_client::{KvClient, ResponseHeader, TxnResponse};
-use failure::Repeat;
+use failure::Retry;
 use futures::future::BoxFuture;
 use link::Link;
 use std::time::Duration;
 use transaction::Plan;
 
-/// A client of an etcd cluster. Dropping it ends its watches; leases end when they are dropped themselves.
+/// A client of an etcd cluster. Dropping it ends its watches. Leases end when their own handles are dropped.
 ///
-/// When etcd's answer to a write is lost the write is not repeated, and [`MetadataError::Unavailable`] says that its
-/// outcome is unknown. Reads, which always see the newest state, are repeated on other members within
-/// [`EtcdConfig::limit`].
+/// A write whose response is lost is not retried, and returns [`MetadataError::Unavailable`] because its
+/// outcome is unknown. Reads are linearizable, and are retried on other members within [`EtcdConfig::limit`].
 #[derive(Debug)]
 pub struct EtcdStore {
     link: Link,
     closed: Signal,
-    /// Watches and leases live here, wherever their owner is called from.
+    /// The runtime that runs the tasks of watches and leases, regardless of which runtime the caller uses.
     runtime: tokio::runtime::Handle,
 }
 
 impl EtcdStore {
-    /// Connects to any member of the cluster; fails within about the limit when none answers. Must be called in a tokio
-    /// runtime with time and network on.
+    /// Connects to any member of the cluster. Fails after about [`EtcdConfig::limit`] if no member responds.
+    /// Must be called in a tokio runtime with time and IO enabled.
     #[crate::boxed]
     pub async fn connect(config: &EtcdConfig, clock: SharedClock) -> Result<Self> {
         let link = Link::connect(config, clock).await?;
@@ -61,7 +60,7 @@ impl EtcdStore {
         Ok(Self { link, closed, runtime })
     }
 
-    async fn commit(&self, ops: Vec<Op>, repeated: Repeat) -> Result<Vec<Option<Version>>> {
+    async fn commit(&self, ops: Vec<Op>, retry: Retry) -> Result<Vec<Option<Version>>> {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
@@ -71,21 +70,21 @@ impl EtcdStore {
             let request = request.clone();
             async move { kv.txn(request).await }
         };
-        let answer: TxnResponse = self.link.ask(repeated, send).await?;
-        if answer.succeeded() {
-            let revision = answer.header().map(ResponseHeader::revision);
-            let missing = || MetadataError::Corrupt("etcd: an answer without a revision".into());
+        let response: TxnResponse = self.link.send(retry, send).await?;
+        if response.succeeded() {
+            let revision = response.header().map(ResponseHeader::revision);
+            let missing = || MetadataError::Corrupt("etcd: a transaction response has no revision".into());
             Ok(plan.versions(revision.ok_or_else(missing)?))
         } else {
-            Err(plan.refusal(answer.op_responses()))
+            Err(plan.failure_reason(response.op_responses()))
         }
     }
 
     async fn read(&self, key: &str) -> Result<Option<Value>> {
         check_key(key)?;
         let read = |mut kv: KvClient| async move { kv.get(key, None).await };
-        let mut answer = self.link.ask(Repeat::Freely, read).await?;
-        Ok(answer.take_kvs().pop().map(range::value_of))
+        let mut response = self.link.send(Retry::Always, read).await?;
+        Ok(response.take_kvs().pop().map(range::value_of))
     }
 }
 
@@ -114,7 +113,7 @@ impl MetadataStore for EtcdStore {
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
-        Box::pin(self.commit(ops, Repeat::IfUnseen))
+        Box::pin(self.commit(ops, Retry::IfNotApplied))
     }
 
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {
@@ -125,11 +124,14 @@ impl MetadataStore for EtcdStore {
                 let request = request.clone();
                 async move { kv.txn(request).await }
             };
-            // Safe to repeat: a number that was not answered is skipped.
-            let answer: TxnResponse = self.link.ask(Repeat::Freely, send).await?;
-            let missing =
-                || MetadataError::Corrupt(format!("etcd: {parent} is missing in the answer to its put"));
-            transaction::count(answer.op_responses()).ok_or_else(missing)
+            // Retrying is safe, because a number whose response was lost is simply skipped.
+            let response: TxnResponse = self.link.send(Retry::Always, send).await?;
+            let missing = || {
+                MetadataError::Corrupt(format!(
+                    "etcd: the response to a put of {parent} does not contain that key"
+                ))
+            };
+            transaction::count(response.op_responses()).ok_or_else(missing)
         })
     }
 

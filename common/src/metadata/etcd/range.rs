@@ -1,4 +1,4 @@
-//! Listings: pages of a key range, all read at one revision.
+//! Lists a key range in pages, all of which are read at the same revision.
 
 use super::super::Result;
 use super::super::error::MetadataError;
@@ -10,14 +10,16 @@ use bytes::Bytes;
 use etcd_client::{GetOptions, KeyValue, KvClient};
 use std::collections::BTreeSet;
 
-/// Keys in a page without values.
+/// Number of keys per page when only keys are listed.
 const NAMES_PAGE: usize = 1000;
-/// Keys in a page with values: few enough for the largest answer taken, enough to keep round trips few.
+/// Number of keys per page when values are listed. It is small enough for the maximum response size, and
+/// large enough to keep round trips few.
 const VALUES_PAGE: usize = 128;
-/// Listings begun anew because their revision was compacted away meanwhile: etcd compacts every few minutes at most.
-const RESTARTS: usize = 3;
+/// Maximum number of attempts at a listing whose revision is compacted while it is read. etcd compacts at
+/// most every few minutes.
+const LIST_ATTEMPTS_MAX: usize = 3;
 
-/// A value as etcd gives it.
+/// Converts an etcd key-value pair into a [`Value`].
 pub(super) fn value_of(found: KeyValue) -> Value {
     let version = version_of(&found);
     let lease = Some(found.lease()).filter(|lease| *lease != 0).map(LeaseId);
@@ -26,10 +28,11 @@ pub(super) fn value_of(found: KeyValue) -> Value {
 
 pub(super) fn key_of(found: &KeyValue) -> Result<String> {
     let text = found.key_str().map(str::to_owned);
-    text.map_err(|_| MetadataError::Corrupt(format!("etcd: a key that is no text: {:?}", found.key())))
+    text.map_err(|_| MetadataError::Corrupt(format!("etcd: a key is not valid UTF-8: {:?}", found.key())))
 }
 
-/// The smallest key greater than every key with this prefix; etcd's "\0" means that there is none.
+/// Returns the smallest key that is greater than every key with this prefix. If there is none, returns "\0",
+/// which etcd reads as an unbounded range end.
 fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -45,7 +48,7 @@ fn just_after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// What is listed: keys of `[from, end)`, at the revision of the first page.
+/// A paged listing of the keys in `[from, end)`, at the revision of its first page.
 struct Listing<'a> {
     link: &'a Link,
     from: Vec<u8>,
@@ -53,14 +56,14 @@ struct Listing<'a> {
     revision: Option<i64>,
 }
 
-/// The outcome of a page.
+/// The result of reading one page of a listing.
 enum Page {
     Read {
         found: Vec<KeyValue>,
         more: bool,
     },
-    /// The listing's revision was compacted away: its other pages are lost.
-    Overtaken,
+    /// The listing's revision was compacted, so the remaining pages cannot be read.
+    Compacted,
 }
 
 impl<'a> Listing<'a> {
@@ -74,26 +77,29 @@ impl<'a> Listing<'a> {
             let (from, options) = (self.from.clone(), options.clone());
             async move { kv.get(from, Some(options)).await }
         };
-        let Some(mut answer) = self.link.ask_at_revision(read).await? else { return Ok(Page::Overtaken) };
-        // The header tells the newest revision, which is the one that was read only while none is asked for.
-        let newest = answer.header().ok_or_else(no_header)?.revision();
+        let Some(mut response) = self.link.send_at_revision(read).await? else { return Ok(Page::Compacted) };
+        // The header has the cluster's newest revision, which is the revision that was read only for the
+        // first page.
+        let newest = response.header().ok_or_else(no_header)?.revision();
         self.revision.get_or_insert(newest);
-        Ok(Page::Read { more: answer.more(), found: answer.take_kvs() })
+        Ok(Page::Read { more: response.more(), found: response.take_kvs() })
     }
 }
 
-/// Lists, from the beginning whenever the revision is compacted away meanwhile.
+/// Runs a listing, and restarts it from the beginning if its revision is compacted meanwhile.
 async fn restarting<T, F: Future<Output = Result<Option<T>>>>(list: impl Fn() -> F) -> Result<T> {
-    for _ in 0..RESTARTS {
+    for _ in 0..LIST_ATTEMPTS_MAX {
         if let Some(listed) = list().await? {
             return Ok(listed);
         }
     }
-    Err(MetadataError::Unavailable("etcd: compacted faster than a listing could be read".into()))
+    Err(MetadataError::Unavailable(
+        "etcd: a listing failed repeatedly because its revision was compacted while it was being read".into(),
+    ))
 }
 
-/// See [`MetadataStore::children`](super::super::MetadataStore::children). Deep subtrees are skipped: a page is read per
-/// child that has more keys below it than a page holds, not a page per thousand of them.
+/// Implements [`MetadataStore::children`](super::super::MetadataStore::children). The rest of a child's
+/// subtree is skipped at the end of each page, so a large subtree costs at most one page.
 pub(super) async fn children(link: &Link, key: &str) -> Result<Vec<String>> {
     let prefix = format!("{}/", key.trim_end_matches('/'));
     restarting(|| children_once(link, &prefix)).await
@@ -110,7 +116,7 @@ async fn children_once(link: &Link, prefix: &str) -> Result<Option<Vec<String>>>
             let key = key_of(key)?;
             let below = &key[prefix.len()..];
             let name = below.split('/').next().unwrap_or(below);
-            // '0' follows '/' in ASCII: everything below the child lies before "<child>0".
+            // '0' follows '/' in ASCII, so all keys below the child sort before "<child>0".
             let skipped = format!("{prefix}{name}0").into_bytes();
             next = Some(if name.len() < below.len() { skipped } else { just_after(key.as_bytes()) });
             names.insert(name.to_owned());
@@ -122,7 +128,7 @@ async fn children_once(link: &Link, prefix: &str) -> Result<Option<Vec<String>>>
     }
 }
 
-/// See [`MetadataStore::scan`](super::super::MetadataStore::scan).
+/// Implements [`MetadataStore::scan`](super::super::MetadataStore::scan) with paged reads at one revision.
 pub(super) async fn scan(
     link: &Link,
     prefix: &str,

@@ -1,48 +1,49 @@
-//! Logs etcd's alarm that its database is full, in every process, also in those that write nothing.
+//! Logs etcd's NOSPACE alarm, which means that its database is full. Every process logs it, including those
+//! that write nothing.
 
 use super::failure::{self, FULL};
-use super::link::{Link, within};
+use super::link::{Link, with_timeout};
 use etcd_client::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Between two looks.
-const PAUSE: Duration = Duration::from_secs(10);
-/// For the answer of a member.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// Interval between two checks of etcd's alarm status.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout for a status request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Whether the alarm is on, as far as this process has heard. Clones share it.
+/// The last known state of etcd's NOSPACE alarm. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Space {
+pub(super) struct SpaceAlarm {
     full: Arc<AtomicBool>,
 }
 
-impl Space {
-    /// Takes the error of a request.
+impl SpaceAlarm {
+    /// Records the alarm if a request failed because the database is full.
     pub(super) fn failed(&self, error: &Error) {
         if failure::full(error) {
-            self.is_full(true);
+            self.set_full(true);
         }
     }
 
-    fn is_full(&self, full: bool) {
+    fn set_full(&self, full: bool) {
         match (self.full.swap(full, Ordering::Relaxed), full) {
             (false, true) => tracing::error!("{FULL}"),
-            (true, false) => tracing::info!("etcd has space again"),
+            (true, false) => tracing::info!("etcd's NOSPACE alarm is cleared; writes are accepted again"),
             _ => {}
         }
     }
 }
 
-/// Asks a member now and then. Never returns.
+/// Polls the current member's alarm status periodically. Never returns.
 pub(super) async fn watch(link: Link) {
     loop {
-        link.clock().sleep(PAUSE).await;
+        link.clock().sleep(CHECK_INTERVAL).await;
         let mut maintenance = link.client().maintenance_client();
-        // An error is reported by the requests that fail.
-        if let Some(Ok(status)) = within(&**link.clock(), ANSWER_MAX, maintenance.status()).await {
-            link.space().is_full(status.errors().iter().any(|error| error.contains("NOSPACE")));
+        // Errors are ignored here, because the regular requests that fail report them.
+        if let Some(Ok(status)) = with_timeout(&**link.clock(), REQUEST_TIMEOUT, maintenance.status()).await {
+            link.space().set_full(status.errors().iter().any(|error| error.contains("NOSPACE")));
         }
     }
 }

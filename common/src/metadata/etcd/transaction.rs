@@ -1,4 +1,5 @@
-//! A transaction as one etcd Txn: expectations become compares, and the answer becomes versions or the first key at fault.
+//! Translates a transaction into one etcd Txn. Expectations become compares, and the response becomes the new
+//! versions or an error for the first key that failed.
 
 use super::super::error::MetadataError;
 use super::super::ops::{Expect, Op, Version};
@@ -11,7 +12,8 @@ use etcd_client::{
 /// depend on the cluster's setting.
 const OPS_MAX: usize = 128;
 
-/// etcd's own count of a key's puts begins anew when the key is created again; a revision belongs to one change.
+/// Returns a key's version, which is its modification revision. etcd's own per-key version is not used,
+/// because it restarts when the key is recreated.
 pub(super) fn version_of(found: &KeyValue) -> Version {
     version_at(found.mod_revision())
 }
@@ -26,17 +28,21 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Checks what can be checked here.
+    /// Validates the keys and the number of operations before anything is sent.
     pub(super) fn new(ops: Vec<Op>) -> Result<Self> {
         tree::check_keys(&ops)?;
         if ops.len() > OPS_MAX {
-            let reason = format!("etcd: {} operations are too many for one transaction", ops.len());
+            let reason = format!(
+                "etcd: a transaction has {} operations, but at most {OPS_MAX} are allowed",
+                ops.len()
+            );
             return Err(MetadataError::Refused(reason));
         }
         Ok(Self { ops })
     }
 
-    /// The request. Its success branch holds the operations; its failure branch reads every key, to find the one at fault.
+    /// Builds the Txn request. Its success branch holds the operations. Its failure branch reads every key,
+    /// to find the one whose expectation failed.
     pub(super) fn request(&self) -> Txn {
         let compares: Vec<_> = self.ops.iter().filter_map(compare).collect();
         let success: Vec<_> = self.ops.iter().filter_map(apply).collect();
@@ -44,21 +50,22 @@ impl Plan {
         Txn::new().when(compares).and_then(success).or_else(failure)
     }
 
-    /// The new version of each put, `None` for the others: all that is put at once has the revision of the transaction.
+    /// Returns the new version of each put, and `None` for other operations. All puts get the transaction's
+    /// revision.
     pub(super) fn versions(&self, revision: i64) -> Vec<Option<Version>> {
         self.ops.iter().map(|op| matches!(op, Op::Put { .. }).then(|| version_at(revision))).collect()
     }
 
-    /// Why the transaction was not applied.
-    pub(super) fn refusal(&self, answers: Vec<TxnOpResponse>) -> MetadataError {
-        let mut reads = reads(answers);
+    /// Returns the error for a transaction that was not applied, using the reads of its failure branch.
+    pub(super) fn failure_reason(&self, responses: Vec<TxnOpResponse>) -> MetadataError {
+        let mut reads = reads(responses);
         for op in &self.ops {
             let found = reads.next().and_then(|read| read.kvs().first().map(version_of));
             if let Some(error) = tree::mismatch(op, found) {
                 return error;
             }
         }
-        MetadataError::Corrupt("etcd: it refused a transaction whose expectations hold".into())
+        MetadataError::Corrupt("etcd: a transaction was rejected although all its expectations hold".into())
     }
 }
 
@@ -67,7 +74,8 @@ fn compare(op: &Op) -> Option<Compare> {
     match op.expect() {
         Expect::Missing => Some(Compare::create_revision(key, CompareOp::Equal, 0)),
         Expect::Version(version) => {
-            // 0 is the revision of a key that is not there, and -1 is none that a key can have.
+            // etcd compares a missing key as revision 0, so an invalid version becomes -1, which never
+            // matches.
             let revision = i64::try_from(version.0).ok().filter(|revision| *revision > 0).unwrap_or(-1);
             Some(Compare::mod_revision(key, CompareOp::Equal, revision))
         }
@@ -89,14 +97,15 @@ fn apply(op: &Op) -> Option<TxnOp> {
     }
 }
 
-/// A put of a key that counts its puts, and the read of the count.
+/// Builds a Txn that puts `key` and reads back how many times it has been put.
 pub(super) fn counted(key: &str) -> Txn {
     Txn::new().and_then([TxnOp::put(key, Vec::new(), None), read_version(key)])
 }
 
-/// What [`counted`] found: etcd counts from 1, we from 0.
-pub(super) fn count(answers: Vec<TxnOpResponse>) -> Option<u64> {
-    let count = reads(answers).next()?.kvs().first()?.version();
+/// Extracts the sequence number from the response to [`counted`]. etcd counts from 1, and sequence numbers
+/// start at 0.
+pub(super) fn count(responses: Vec<TxnOpResponse>) -> Option<u64> {
+    let count = reads(responses).next()?.kvs().first()?.version();
     u64::try_from(count).ok()?.checked_sub(1)
 }
 
@@ -104,8 +113,8 @@ fn read_version(key: &str) -> TxnOp {
     TxnOp::get(key, Some(GetOptions::new().with_keys_only()))
 }
 
-fn reads(answers: Vec<TxnOpResponse>) -> impl Iterator<Item = GetResponse> {
-    answers.into_iter().filter_map(|answer| match answer {
+fn reads(responses: Vec<TxnOpResponse>) -> impl Iterator<Item = GetResponse> {
+    responses.into_iter().filter_map(|response| match response {
         TxnOpResponse::Get(read) => Some(read),
         TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => None,
     })

@@ -1,9 +1,10 @@
-//! One watch: a task that reads etcd's stream and, whenever that ends, goes on behind the last change it told.
+//! Runs one watch as a task that reads etcd's watch stream. If the stream ends, the task resumes after the
+//! last change that it delivered.
 
 use super::super::watch::{Watch, WatchEvent, Watcher};
 use super::failure::describe;
-use super::history::Known;
-use super::link::{ANSWER_BYTES_MAX, Asked, Link, within};
+use super::history::ClusterView;
+use super::link::{Link, RESPONSE_BYTES_MAX, RequestContext, with_timeout};
 use super::range::key_of;
 use super::transaction::version_of;
 use crate::shutdown::Signal;
@@ -11,165 +12,177 @@ use etcd_client::{Error, EventType, WatchOptions, WatchResponse, WatchStream};
 use std::time::Duration;
 use tonic::Code;
 
-/// Between two tries to watch again: the first, and the longest. Each reads again what was missed.
-const PAUSE_MIN: Duration = Duration::from_millis(300);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Initial and maximum backoff before a watch is reopened. Each attempt replays the missed changes.
+const BACKOFF_MIN: Duration = Duration::from_millis(300);
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
-/// Where a watch stands.
+/// The state of the task that serves one watch.
 struct Task {
     link: Link,
     watcher: Watcher,
-    /// The first revision not told yet.
+    /// The first revision that has not been delivered yet.
     next: i64,
-    /// What was known of the cluster when `next` was learnt.
-    known: Known,
-    /// Before the next try; the shortest as long as all is well.
-    pause: Duration,
+    /// The view of the cluster that `next` belongs to, used to detect a restore.
+    known: ClusterView,
+    /// Delay before the next attempt to reopen the stream. It stays at the minimum while the watch is
+    /// healthy.
+    backoff: Duration,
 }
 
-/// Why a stream ended.
-enum Ended {
-    /// The connection or the member failed, or etcd refused: another stream may go better.
+/// The reason why a watch stream ended.
+enum StreamEnd {
+    /// The connection or the member failed, or etcd rejected the watch. A new stream may succeed.
     Broken(String),
-    /// The revision asked for is compacted away, and with it some changes.
+    /// The requested revision was compacted, so some changes are lost. `first` is the oldest revision that is
+    /// still available.
     Compacted { first: i64 },
     /// The cluster was restored from a backup.
     Restored,
-    /// More changes were missed than are read at once.
-    TooMuch,
+    /// The missed changes exceed the maximum response size.
+    ResponseTooLarge,
 }
 
-/// Watches from the newest revision known, until the watch is dropped or the store closed. The revision of an
-/// answer is noted before the caller gets it, so a change made after this call is never before the watch.
+/// Starts a watch after the newest known revision, which runs until the watch is dropped or the store is
+/// closed. A response's revision is recorded before its caller gets it, so the watch sees every change made
+/// after this call.
 pub(super) fn start(link: Link, prefix: &str, closed: Signal, runtime: &tokio::runtime::Handle) -> Watch {
     let (watcher, watch) = Watcher::new(prefix);
     let known = link.history().known();
-    let task = Task { link, watcher, next: known.newest + 1, known, pause: PAUSE_MIN };
+    let task = Task { link, watcher, next: known.newest + 1, known, backoff: BACKOFF_MIN };
     runtime.spawn(task.run(closed));
     watch
 }
 
 impl Task {
     async fn run(mut self, closed: Signal) {
-        let unheard = self.watcher.unheard();
+        let dropped = self.watcher.dropped();
         tokio::select! {
             () = self.follow() => {}
-            () = unheard => {}
+            () = dropped => {}
             () = closed.given() => {}
         }
     }
 
-    /// Never returns by itself.
+    /// Delivers changes and reopens the stream whenever it ends. Never returns.
     async fn follow(&mut self) {
         let history = self.link.history().clone();
         loop {
             let known = self.known;
             let ended = tokio::select! {
                 biased;
-                () = history.restored_since(known) => Ended::Restored,
+                () = history.restored_since(known) => StreamEnd::Restored,
                 ended = self.watch_once() => ended,
             };
             match ended {
-                Ended::Compacted { first } => self.resync(first),
-                Ended::Restored | Ended::TooMuch => {
+                StreamEnd::Compacted { first } => self.resync(first),
+                StreamEnd::Restored | StreamEnd::ResponseTooLarge => {
                     self.known = history.known();
                     self.resync(self.known.newest + 1);
                 }
-                Ended::Broken(reason) => {
-                    // Once an outage.
-                    if self.pause == PAUSE_MIN {
+                StreamEnd::Broken(reason) => {
+                    // The warning is logged only once per outage.
+                    if self.backoff == BACKOFF_MIN {
                         let prefix = self.watcher.prefix();
-                        tracing::warn!(prefix, reason, "a watch broke; watching again");
+                        tracing::warn!(
+                            prefix,
+                            reason,
+                            "an etcd watch was interrupted; retrying from the last delivered change"
+                        );
                     }
-                    self.link.clock().sleep(self.pause).await;
-                    self.pause = (self.pause * 2).min(PAUSE_MAX);
+                    self.link.clock().sleep(self.backoff).await;
+                    self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
                 }
             }
         }
     }
 
-    async fn watch_once(&mut self) -> Ended {
-        // Its answer tells whether the cluster was put back meanwhile: waiting for the revision that is next here would miss what
-        // happens until then. It also renews an ended token, which opening a stream does not.
+    async fn watch_once(&mut self) -> StreamEnd {
+        // This read detects a restore from a backup, after which a watch from `next` would miss changes until
+        // that revision is reached again. It also renews an expired auth token, which opening a stream does
+        // not.
         match self.link.learn_revision().await {
             Ok(_) => self.stream().await,
-            Err(error) => Ended::Broken(error.to_string()),
+            Err(error) => StreamEnd::Broken(error.to_string()),
         }
     }
 
-    /// Tells the watcher to list; goes on from the newest change, which that listing will show, or from `first`.
+    /// Sends a `Resync`, so that the watcher lists its prefix again, and resumes watching at revision
+    /// `first`.
     fn resync(&mut self, first: i64) {
-        self.watcher.tell(&WatchEvent::Resync);
+        self.watcher.send(&WatchEvent::Resync);
         self.next = first;
     }
 
-    async fn stream(&mut self) -> Ended {
+    async fn stream(&mut self) -> StreamEnd {
         let options = WatchOptions::new().with_prefix().with_start_revision(self.next);
-        let mut client = self.link.client().watch_client().max_decoding_message_size(ANSWER_BYTES_MAX);
-        let (asked, opened) = (self.link.asked(), self.link.clock().now());
+        let mut client = self.link.client().watch_client().max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let (context, opened) = (self.link.context(), self.link.clock().now());
         let open = client.watch(self.watcher.prefix(), Some(options));
-        let mut stream: WatchStream = match within(&**self.link.clock(), self.link.limit(), open).await {
+        let mut stream: WatchStream = match with_timeout(&**self.link.clock(), self.link.limit(), open).await
+        {
             Some(Ok(stream)) => stream,
-            Some(Err(error)) => return self.broken(asked, error).await,
+            Some(Err(error)) => return self.broken(context, error).await,
             None => {
-                self.link.leave(asked);
-                return Ended::Broken("no answer".into());
+                self.link.fail_over(context);
+                return StreamEnd::Broken("opening the watch timed out".into());
             }
         };
         loop {
             let message = stream.message().await;
-            // That a stream opens is no proof: etcd says so before it has read what was missed.
-            if self.link.clock().now() > opened + PAUSE_MAX {
-                self.pause = PAUSE_MIN;
+            // The backoff is reset only after the stream has lasted a while, because etcd confirms a watch
+            // before it has read the missed changes.
+            if self.link.clock().now() > opened + BACKOFF_MAX {
+                self.backoff = BACKOFF_MIN;
             }
             match message {
                 Ok(Some(response)) => {
-                    if let Some(ended) = self.take(&response) {
+                    if let Some(ended) = self.forward(&response) {
                         return ended;
                     }
                 }
-                Ok(None) => return Ended::Broken("the member ended it".into()),
-                Err(error) => return self.broken(asked, error).await,
+                Ok(None) => return StreamEnd::Broken("the etcd member closed the watch stream".into()),
+                Err(error) => return self.broken(context, error).await,
             }
         }
     }
 
-    async fn broken(&self, asked: Asked, error: Error) -> Ended {
+    async fn broken(&self, context: RequestContext, error: Error) -> StreamEnd {
         if matches!(&error, Error::GRpcStatus(status) if status.code() == Code::OutOfRange) {
-            return Ended::TooMuch;
+            return StreamEnd::ResponseTooLarge;
         }
-        let (Ok(error) | Err(error)) = self.link.mend(asked, error).await;
-        Ended::Broken(describe(error).to_string())
+        let (Ok(error) | Err(error)) = self.link.prepare_retry(context, error).await;
+        StreamEnd::Broken(describe(error).to_string())
     }
 
-    /// Passes the changes of a response on.
-    fn take(&mut self, response: &WatchResponse) -> Option<Ended> {
+    /// Forwards the changes in a response to the watcher. Returns the reason if etcd cancelled the watch.
+    fn forward(&mut self, response: &WatchResponse) -> Option<StreamEnd> {
         if response.canceled() {
             return Some(if response.compact_revision() > 0 {
-                Ended::Compacted { first: response.compact_revision() }
+                StreamEnd::Compacted { first: response.compact_revision() }
             } else {
-                Ended::Broken(response.cancel_reason().to_owned())
+                StreamEnd::Broken(response.cancel_reason().to_owned())
             });
         }
         if !response.events().is_empty() {
-            self.pause = PAUSE_MIN;
+            self.backoff = BACKOFF_MIN;
         }
         for event in response.events() {
             let Some(found) = event.kv() else { continue };
-            // A response holds all changes of a revision below the prefix: none of it is left for later. (In fragments, which
-            // etcd would send if asked, that would not be so.)
+            // A response holds all of a revision's changes below the prefix, so the watch can resume at the
+            // next revision. This relies on not requesting fragmented responses.
             self.next = self.next.max(found.mod_revision() + 1);
             let Ok(key) = key_of(found) else {
-                tracing::warn!(key = ?found.key(), "a key that is no text; ignoring it");
+                tracing::warn!(key = ?found.key(), "ignoring a change to an etcd key that is not valid UTF-8");
                 continue;
             };
             let (version, created) = (version_of(found), found.create_revision() == found.mod_revision());
-            self.watcher.tell(&match event.event_type() {
+            self.watcher.send(&match event.event_type() {
                 EventType::Put => WatchEvent::Changed { key, version, created },
                 EventType::Delete => WatchEvent::Deleted { key },
             });
         }
-        // Only so is a restore to a state between this change and the last answer noticed.
+        // Recording this revision allows detecting a restore to a state between the last response and this
+        // change.
         self.link.history().raise(self.known, self.next - 1);
         None
     }

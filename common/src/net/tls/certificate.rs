@@ -1,4 +1,4 @@
-//! Whom a certificate names, and for how long.
+//! Extracts the common name and expiry time from a certificate.
 
 use std::path::Path;
 
@@ -11,17 +11,18 @@ use x509_cert::name::Name;
 use super::TlsError;
 use crate::reloaded::File;
 
-/// What counts of a certificate once its signature is verified.
+/// The fields of a certificate that authentication uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The most specific common name (CN) of its subject.
+    /// The most specific common name (CN) of the certificate's subject.
     pub name: String,
-    /// Milliseconds since 1970.
+    /// Time at which the certificate expires, in ms since the Unix epoch.
     pub expires_ms: u64,
 }
 
 impl Certificate {
-    /// The first one of a PEM file, unverified. `None`: it has no common name.
+    /// Reads the first certificate of a PEM file without verifying it. Returns `None` if it has no common
+    /// name.
     pub fn read(path: &Path) -> Result<Option<Self>, TlsError> {
         Ok(Self::parse(&File::read(path)?.certificates()?[0]))
     }
@@ -36,8 +37,11 @@ impl Certificate {
     }
 }
 
-/// A subject is encoded from the root of the directory down (`DC=org`, `CN=Users`, `CN=ann`), so the last CN names the holder.
-/// Tools print it in the opposite order, and some issuers encode it as printed: the root is then at the end.
+/// Returns the common name that identifies the certificate's holder.
+///
+/// A subject is encoded from the directory root down (`DC=org`, `CN=Users`, `CN=ann`), so the last CN names
+/// the holder. Tools print subjects in the opposite order, and some issuers encode them in that order. The
+/// root is then last, and the first CN is used.
 fn most_specific_common_name(subject: &Name) -> Option<String> {
     let is_root = |part: &AttributeTypeAndValue| [DOMAIN_COMPONENT, COUNTRY_NAME].contains(&part.oid);
     let is_reversed = is_root(subject.iter().last()?) && subject.iter().next()?.oid == COMMON_NAME;

@@ -1,4 +1,4 @@
-//! The client's side of TLS on connections that are established already.
+//! Implements the client side of TLS on established connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,19 +13,19 @@ use super::TlsError;
 use super::files::OwnCertificate;
 use crate::key_files::encode_pem;
 use crate::net::Stream;
-use crate::reloaded::{File, FromFiles};
+use crate::reloaded::{File, Reloadable};
 
-/// A client's TLS files, read for each handshake.
+/// The paths of a client's TLS files. They are reread for each handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsClientConfig {
-    /// PEM file with the authorities of servers' certificates. No other is trusted.
+    /// Path of the PEM file with the CAs for server certificates. No other CA is trusted.
     pub ca: PathBuf,
-    /// PEM files with the client's own certificate and its private key, for servers that ask for one.
+    /// The client's own certificate and private key, for servers that request a client certificate.
     pub identity: Option<TlsIdentity>,
 }
 
 impl TlsClientConfig {
-    /// The same for the blocking HTTP client. Reads the files once.
+    /// Builds the equivalent TLS configuration for the blocking HTTP client. Reads the files once.
     pub fn for_https(&self) -> Result<ureq::tls::TlsConfig, TlsError> {
         let convert = |all: &[CertificateDer<'_>]| -> Vec<_> {
             all.iter().map(|der| ureq::tls::Certificate::from_der(der).to_owned()).collect()
@@ -44,7 +44,8 @@ impl TlsClientConfig {
         Ok(settings.build())
     }
 
-    /// Reads and checks the authorities, and returns them as strict PEM for a library that parses them itself.
+    /// Reads and validates the CA certificates, and returns them as strict PEM for a library that parses them
+    /// itself.
     pub(crate) fn authorities_pem(&self) -> Result<Vec<u8>, TlsError> {
         Ok(certificates_pem(&self.checked_authorities()?))
     }
@@ -72,35 +73,36 @@ fn certificates_pem(all: &[CertificateDer<'_>]) -> Vec<u8> {
     all.iter().flat_map(|der| encode_pem("CERTIFICATE", der).into_bytes()).collect()
 }
 
-/// The PEM file of the authorities that this machine trusts; `SSL_CERT_FILE` names another one.
+/// Returns the path of the system's CA bundle. The `SSL_CERT_FILE` environment variable overrides it.
 pub fn system_authorities() -> Option<PathBuf> {
     openssl_probe::probe().cert_file
 }
 
-/// A certificate and its key.
+/// The paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsIdentity {
-    /// PEM file with the certificate and those between it and its authority.
+    /// Path of the PEM file with the certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// PEM file with the certificate's private key.
+    /// Path of the PEM file with the certificate's private key.
     pub key: PathBuf,
 }
 
-/// Upgrades connections to servers. Shared by all connections of a client.
-pub struct TlsClient(pub(in crate::net) FromFiles<Arc<ClientConfig>, TlsError>);
+/// A TLS connector for established connections. All connections of a client share one.
+pub struct TlsClient(pub(in crate::net) Reloadable<Arc<ClientConfig>, TlsError>);
 
 impl TlsClient {
-    /// Reads the files; an error tells what to correct. Blocks for as long as the file system does.
+    /// Loads the client's TLS files. Blocks on file IO.
     pub fn load(config: TlsClientConfig) -> Result<Self, TlsError> {
         let identity = config.identity.into_iter().flat_map(|identity| [identity.certificate, identity.key]);
-        Ok(Self(FromFiles::load([config.ca].into_iter().chain(identity).collect(), settings)?))
+        Ok(Self(Reloadable::load([config.ca].into_iter().chain(identity).collect(), settings)?))
     }
 
-    /// Does the handshake as the client. `address` is `host:port`, and the server's certificate must be for that host. No
-    /// timeout of its own; dropping it closes the connection.
+    /// Performs the client side of the TLS handshake. `address` is `host:port`, and the server's certificate
+    /// must be valid for that host. The caller must apply its own timeout. Dropping the future closes the
+    /// connection.
     pub async fn connect(&self, stream: Stream, address: &str) -> io::Result<Stream> {
         let name = server_name(address)?;
-        // Some small files, and connections to servers are rare: not worth a thread.
+        // The files are reread on this thread, because they are small and outgoing connections are rare.
         let connector = TlsConnector::from(self.0.current());
         let Stream { reader, writer, peer } = stream;
         let tls = connector.connect(name, tokio::io::join(reader, writer)).await?;
@@ -109,7 +111,8 @@ impl TlsClient {
     }
 }
 
-/// Of the authorities of servers, and of the client's certificate and key if it has them.
+/// Builds the client configuration from `files`: the server CAs, and optionally the client's certificate and
+/// key, in that order.
 fn settings(files: &[File]) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
@@ -124,15 +127,12 @@ fn settings(files: &[File]) -> Result<Arc<ClientConfig>, TlsError> {
     Ok(Arc::new(client))
 }
 
-/// The host of `host:port`, as certificates name it; an IPv6 address stands in brackets.
+/// Returns the host of `host:port` as a TLS server name. Brackets around an IPv6 address are removed.
 pub(in crate::net) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|error| {
-        io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("{host} is no name that a certificate can have: {error}"),
-        )
+        io::Error::new(io::ErrorKind::InvalidInput, format!("{host} is not a valid TLS server name: {error}"))
     })
 }
 
@@ -143,7 +143,8 @@ mod tests {
     use crate::net::{Network, TcpNetwork};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// What the server reads of five bytes from a client that trusts `ca` and believes to talk to `host`.
+    /// Sends five bytes from a client that trusts `ca` and expects the server name `host`, and returns what
+    /// the server reads.
     async fn exchange(server: TlsConfig, ca: PathBuf, host: &str) -> io::Result<[u8; 5]> {
         let server = Arc::new(TlsServer::load(server).expect("usable"));
         let client = TlsClient::load(TlsClientConfig { ca, identity: None }).expect("usable");
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_server_with_a_trusted_certificate_of_its_own_name_is_spoken_to() {
+    async fn the_client_requires_a_trusted_certificate_for_the_host() {
         let dir = tempfile::tempdir().expect("a directory");
         let made = rcgen::generate_simple_self_signed(vec!["bookie".into()]).expect("a certificate");
         let other = rcgen::generate_simple_self_signed(vec!["bookie".into()]).expect("a certificate");
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_of_an_address_is_what_stands_before_its_port() {
+    fn the_server_name_is_the_host_without_the_port() {
         for (address, host) in
             [("bookie-0.example:3181", "bookie-0.example"), ("[::1]:3181", "::1"), ("10.0.0.1:1", "10.0.0.1")]
         {

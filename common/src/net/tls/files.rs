@@ -1,4 +1,4 @@
-//! Certificates and keys in PEM files.
+//! Parses and validates certificates and keys from PEM files.
 
 use std::io;
 
@@ -11,10 +11,10 @@ use x509_cert::der::Decode;
 
 use super::TlsError;
 use crate::key_files::{ENCRYPTED, encode_pem, has_encrypted_key, normalize_pem, unsupported_key_of};
-use crate::reloaded::{File, Unreadable};
+use crate::reloaded::{File, FileReadError};
 
-impl From<Unreadable> for TlsError {
-    fn from(Unreadable { path, source }: Unreadable) -> Self {
+impl From<FileReadError> for TlsError {
+    fn from(FileReadError { path, source }: FileReadError) -> Self {
         TlsError::Read { path, source }
     }
 }
@@ -26,7 +26,8 @@ pub(super) struct OwnCertificate {
 }
 
 impl OwnCertificate {
-    /// Picks the certificate's key if the key file holds several.
+    /// Parses a certificate chain and its private key. If the key file holds several keys, picks the one that
+    /// matches the certificate.
     pub(super) fn parse(certificate: &File, key_file: &File) -> Result<Self, TlsError> {
         let chain = certificate.certificates()?;
         if let Some(reason) = unsupported_key_of(&chain[0]) {
@@ -35,15 +36,15 @@ impl OwnCertificate {
         let parsed = x509_cert::Certificate::from_der(&chain[0]);
         if parsed.is_ok_and(|parsed| parsed.tbs_certificate().version() != x509_cert::Version::V3) {
             return Err(certificate.unusable(
-                "the certificate is not of X.509 version 3; issue it with an extension such as subjectAltName",
+                "the certificate is not X.509 version 3; issue it with an extension such as subjectAltName",
             ));
         }
         let provider = ring::default_provider();
-        let mut error = key_file.lacks("private key", pem::Error::NoItemsFound);
+        let mut error = key_file.missing_item("private key", pem::Error::NoItemsFound);
         let pem = normalize_pem(&key_file.bytes);
         for key in PrivateKeyDer::pem_slice_iter(pem.as_bytes()) {
             error = match key {
-                Err(source) => key_file.lacks("private key", source),
+                Err(source) => key_file.missing_item("private key", source),
                 Ok(key) => match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider) {
                     Ok(_) => return Ok(Self { chain, key }),
                     Err(rustls::Error::General(_)) => key_file.unusable(
@@ -68,7 +69,7 @@ impl OwnCertificate {
 }
 
 impl File {
-    fn lacks(&self, what: &'static str, source: pem::Error) -> TlsError {
+    fn missing_item(&self, what: &'static str, source: pem::Error) -> TlsError {
         TlsError::Pem { path: self.path.clone(), what, source }
     }
 
@@ -77,19 +78,20 @@ impl File {
         TlsError::Read { path: self.path.clone(), source }
     }
 
-    /// Returns at least one certificate.
+    /// Parses all certificates in the file. Fails if there is none.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let pem = normalize_pem(&self.bytes);
         match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-            Ok(all) if all.is_empty() => Err(self.lacks("certificate", pem::Error::NoItemsFound)),
+            Ok(all) if all.is_empty() => Err(self.missing_item("certificate", pem::Error::NoItemsFound)),
             Ok(all) => Ok(all),
             // The headers of a traditional encrypted key in the same file are not Base64.
             Err(_) if has_encrypted_key(&pem) => Err(self.unusable(ENCRYPTED)),
-            Err(source) => Err(self.lacks("certificate", source)),
+            Err(source) => Err(self.missing_item("certificate", source)),
         }
     }
 
-    /// Returns the certificates as authorities. One usable authority is enough, because system bundles hold keys of every kind.
+    /// Returns the file's certificates as trusted CAs. One CA with a supported key is enough, because system
+    /// bundles hold keys of every kind.
     pub(super) fn authorities(&self) -> Result<RootCertStore, TlsError> {
         let all = self.certificates()?;
         let reasons: Option<Vec<_>> = all.iter().map(|authority| unsupported_key_of(authority)).collect();

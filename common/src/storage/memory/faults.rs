@@ -1,4 +1,4 @@
-//! Faults of a disk in memory: a failing sync or write, a full disk, a limit of open files.
+//! Injects faults into the in-memory disk: a failing sync or write, a full disk, or a limit of open files.
 
 use std::io;
 use std::sync::Arc;
@@ -6,10 +6,11 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
-/// The size that [`MemoryStorage`](super::MemoryStorage) claims to have.
+/// The capacity that [`MemoryStorage`](super::MemoryStorage) reports unless a test limits it.
 const TOTAL_BYTES: u64 = 1 << 40;
 
-/// The disk under the files: counts, and refuses. Its lock is the innermost.
+/// The simulated disk, which counts operations and injects faults. No other lock is taken while its lock is
+/// held.
 #[derive(Default)]
 pub(super) struct Disk {
     state: Mutex<DiskState>,
@@ -17,22 +18,22 @@ pub(super) struct Disk {
 
 #[derive(Default)]
 struct DiskState {
-    /// Sum of the lengths of all files that have a name.
+    /// Sum of the lengths of all files that have not been unlinked.
     used: u64,
-    /// `None`: [`TOTAL_BYTES`].
+    /// The disk's capacity in bytes, or `None` for [`TOTAL_BYTES`].
     capacity: Option<u64>,
-    /// Requests refused for lack of space.
+    /// Number of requests that were rejected for lack of space.
     refused: u64,
     syncs: u64,
     writes: u64,
     fail_sync: Option<u64>,
     fail_write: Option<(u64, io::ErrorKind)>,
     open_files: u64,
-    /// `None`: no limit.
+    /// Maximum number of open files, or `None` for no limit.
     open_files_max: Option<u64>,
 }
 
-/// Held as long as a file is open.
+/// A simulated file descriptor, which counts as an open file until it is dropped.
 pub(super) struct Descriptor(Arc<Disk>);
 
 impl Drop for Descriptor {
@@ -88,21 +89,21 @@ impl Disk {
         Ok(Descriptor(self))
     }
 
-    /// Total and free bytes.
+    /// Returns the total and free space, in bytes.
     pub(super) fn space(&self) -> (u64, u64) {
         let state = self.lock();
         let total = state.capacity.unwrap_or(TOTAL_BYTES);
         (total, total.saturating_sub(state.used))
     }
 
-    /// Counts a sync.
+    /// Counts a sync, and fails it if a fault was injected for it.
     pub(super) fn sync(&self) -> io::Result<()> {
         let mut state = self.lock();
         state.syncs += 1;
         if state.fail_sync == Some(state.syncs) { Err(io::Error::other("injected EIO")) } else { Ok(()) }
     }
 
-    /// Counts a write.
+    /// Counts a write, and fails it if a fault was injected for it.
     pub(super) fn write(&self) -> io::Result<()> {
         let mut state = self.lock();
         state.writes += 1;
@@ -112,7 +113,7 @@ impl Disk {
         }
     }
 
-    /// Takes space.
+    /// Allocates `bytes` of disk space, or fails with `StorageFull`.
     pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
         let mut state = self.lock();
         let used = state.used.saturating_add(bytes);
@@ -128,7 +129,7 @@ impl Disk {
         self.lock().refused
     }
 
-    /// Gives space back.
+    /// Frees `bytes` of disk space.
     pub(super) fn shrink(&self, bytes: u64) {
         let mut state = self.lock();
         state.used = state.used.saturating_sub(bytes);

@@ -1,4 +1,4 @@
-//! One file in memory: its bytes, which of them are durable, and what a crash leaves.
+//! Implements one in-memory file, which tracks its durable bytes and can simulate a crash.
 
 use super::faults::{Descriptor, Disk};
 use crate::random::{Random, SeededRandom};
@@ -9,22 +9,22 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// The unit in which a disk keeps or loses what was not synced.
+/// Size of the unit in which a crash keeps or loses unsynced data.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// Decides, one unsynced thing at a time, whether a crash keeps it.
-pub(super) enum Fate {
+/// The policy that decides whether a crash keeps each unsynced sector, length or name.
+pub(super) enum CrashPolicy {
     Lost,
     Kept,
     Torn(SeededRandom),
 }
 
-impl Fate {
+impl CrashPolicy {
     pub(super) fn keeps(&mut self) -> bool {
         match self {
-            Fate::Lost => false,
-            Fate::Kept => true,
-            Fate::Torn(random) => random.next_u64() & 1 == 1,
+            CrashPolicy::Lost => false,
+            CrashPolicy::Kept => true,
+            CrashPolicy::Torn(random) => random.next_u64() & 1 == 1,
         }
     }
 }
@@ -38,16 +38,16 @@ pub(super) struct MemoryFile {
 struct FileState {
     bytes: Vec<u8>,
     synced: Vec<u8>,
-    /// What the next sync makes durable. A failed sync forgets it, as a kernel does that marks pages clean after it
-    /// could not write them: a sync tried again succeeds and has saved nothing.
+    /// The byte ranges that the next sync makes durable. A failed sync clears them, like a kernel that marks
+    /// pages clean after a write error. A retried sync then succeeds without persisting them.
     dirty: Vec<Range<usize>>,
     fail_syncs: bool,
-    /// It has no name any more, and its bytes do not count.
+    /// Whether the file was unlinked, after which its bytes do not count as used space.
     unlinked: bool,
 }
 
 impl FileState {
-    /// Sets the length; new bytes are zero.
+    /// Sets the file's length, and fills any new bytes with zeros.
     fn resize(&mut self, disk: &Disk, length: usize) -> io::Result<()> {
         let now = self.bytes.len();
         if length > now && !self.unlinked {
@@ -102,7 +102,7 @@ impl MemoryFile {
         self.lock().fail_syncs = true;
     }
 
-    /// Its last name is gone.
+    /// Marks the file as unlinked and frees its disk space.
     pub(super) fn unlink(&self) {
         let mut state = self.lock();
         self.disk.shrink(state.bytes.len() as u64);
@@ -113,29 +113,29 @@ impl MemoryFile {
     pub(super) fn replace(&self, bytes: &[u8]) {
         let mut state = self.lock();
         self.disk.shrink(state.bytes.len() as u64);
-        // Damage that a test does is never refused for lack of space.
+        // Corruption that a test injects is applied even if the disk is full.
         let _ = self.disk.grow(bytes.len() as u64);
         state.bytes = bytes.to_vec();
         state.synced = bytes.to_vec();
         state.dirty.clear();
     }
 
-    /// What is left of it, on another disk.
-    pub(super) fn after_crash(&self, fate: &mut Fate, disk: Arc<Disk>) -> MemoryFile {
+    /// Returns a copy of the file on `disk`, with the contents that a crash would leave.
+    pub(super) fn after_crash(&self, policy: &mut CrashPolicy, disk: Arc<Disk>) -> MemoryFile {
         let state = self.lock();
         let (bytes, synced) = (&state.bytes, &state.synced);
-        let length_kept = bytes.len() == synced.len() || fate.keeps();
+        let length_kept = bytes.len() == synced.len() || policy.keeps();
         let length = if length_kept { bytes.len() } else { synced.len() };
         let mut left = vec![0; length];
         for start in (0..length).step_by(SECTOR_BYTES) {
             let end = length.min(start + SECTOR_BYTES);
-            let kept = bytes.get(start..end) == synced.get(start..end) || fate.keeps();
+            let kept = bytes.get(start..end) == synced.get(start..end) || policy.keeps();
             let source = if kept { bytes } else { synced };
-            // Where the source is shorter than the file that is left, the sector reads as zero.
+            // If the source is shorter than the surviving file, the rest of the sector reads as zeros.
             let source = source.get(start..end.min(source.len())).unwrap_or_default();
             left[start..start + source.len()].copy_from_slice(source);
         }
-        // A new disk has room.
+        // The new disk has no space limit, so this cannot fail.
         let _ = disk.grow(length as u64);
         let state = FileState { bytes: left.clone(), synced: left, ..FileState::default() };
         MemoryFile { state: Mutex::new(state), disk }
@@ -152,7 +152,7 @@ impl File for MemoryFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let failure = self.disk.write().err();
-        // A failing write may have written a part.
+        // A failing write still writes the first half of its bytes.
         let written = if failure.is_some() { &bytes[..bytes.len() / 2] } else { bytes };
         let range = range(offset, written.len())?;
         let mut state = self.lock();
@@ -191,7 +191,7 @@ impl File for MemoryFile {
     }
 }
 
-/// An open handle.
+/// An open handle to an in-memory file, which holds a simulated descriptor.
 pub(super) struct OpenFile {
     file: Arc<MemoryFile>,
     _descriptor: Descriptor,
@@ -229,7 +229,7 @@ impl File for OpenFile {
     }
 }
 
-/// A handle that insists on alignment, as the strictest disk would.
+/// A handle for direct IO that rejects every unaligned access, as the strictest disk would.
 pub(super) struct DirectFile(pub(super) OpenFile);
 
 impl DirectFile {
@@ -239,7 +239,10 @@ impl DirectFile {
         {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::InvalidInput, "a direct access that is not aligned"))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "direct IO requires an aligned offset, length and buffer",
+        ))
     }
 }
 

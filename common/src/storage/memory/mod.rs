@@ -1,4 +1,4 @@
-//! A file system in memory that loses what was not synced, for tests of durability.
+//! Implements an in-memory file system that loses unsynced data in a simulated crash, for durability tests.
 
 mod faults;
 mod file;
@@ -6,7 +6,7 @@ mod file;
 mod tests;
 
 use self::faults::Disk;
-use self::file::{DirectFile, Fate, MemoryFile, OpenFile};
+use self::file::{CrashPolicy, DirectFile, MemoryFile, OpenFile};
 use super::{DirLock, File, FileId, Space, Storage};
 use crate::random::SeededRandom;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// A file system in memory. Clones share it; [`crash`](Self::crash) gives what a power cut would leave.
+/// An in-memory file system. Clones share the same files. [`crash`](Self::crash) returns the state that a
+/// power loss would leave.
 ///
-/// File contents are durable after `sync_data`, names after `sync_dir` of their directory. Files opened for direct
-/// access refuse what is not aligned.
+/// File contents are durable after `sync_data`, and names after `sync_dir` of their directory. Files opened
+/// for direct IO reject unaligned accesses.
 #[derive(Clone, Default)]
 pub struct MemoryStorage {
     inner: Arc<Mutex<Inner>>,
@@ -30,26 +31,25 @@ pub struct MemoryStorage {
 #[derive(Default)]
 struct Inner {
     dirs: BTreeSet<PathBuf>,
-    /// Names as the process sees them.
+    /// The directory entries that the process currently sees.
     names: BTreeMap<PathBuf, Arc<MemoryFile>>,
-    /// Names as a power cut would leave them.
+    /// The directory entries that would survive a power loss.
     durable_names: BTreeMap<PathBuf, Arc<MemoryFile>>,
     locks: BTreeMap<PathBuf, Arc<AtomicBool>>,
-    /// Files created below these fail their syncs, like those that were there already.
+    /// Path prefixes below which all syncs fail, including those of files that are created later.
     failing: Vec<PathBuf>,
 }
 
-/// What a crash leaves of a file's unsynced bytes.
+/// The effect of a simulated crash on unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsynced {
-    /// Nothing: the file is as of its last sync.
+    /// All unsynced data is lost, so each file is as of its last sync.
     Lost,
-    /// All of it, as when the process dies and the machine lives.
+    /// All unsynced data is kept, as when the process dies but the machine keeps running.
     Kept,
-    /// Some of it, as a power cut may leave it: every unsynced sector, length and name is kept or lost by itself, and
-    /// the seed decides which.
+    /// Each unsynced sector, file length and name is kept or lost independently, as in a power loss.
     Torn {
-        /// The same seed tears the same state alike.
+        /// The seed that decides what is kept. The same seed and state give the same result.
         seed: u64,
     },
 }
@@ -59,7 +59,7 @@ fn missing(path: &Path) -> io::Error {
 }
 
 impl MemoryStorage {
-    /// An empty file system.
+    /// Creates an empty file system.
     pub fn new() -> Self {
         Self::default()
     }
@@ -86,13 +86,14 @@ impl MemoryStorage {
         Ok(file)
     }
 
-    /// A new file system with what would be left if everything stopped now. The old one stays as it is; its writers
-    /// no longer matter. Orders to fail and the limit of space are not taken over.
+    /// Returns a new file system with the state that a crash at this moment would leave. This file system is
+    /// unchanged, and later writes to it do not affect the new one. Injected faults and the space limit are
+    /// not copied.
     pub fn crash(&self, unsynced: Unsynced) -> Self {
-        let mut fate = match unsynced {
-            Unsynced::Lost => Fate::Lost,
-            Unsynced::Kept => Fate::Kept,
-            Unsynced::Torn { seed } => Fate::Torn(SeededRandom::new(seed)),
+        let mut policy = match unsynced {
+            Unsynced::Lost => CrashPolicy::Lost,
+            Unsynced::Kept => CrashPolicy::Kept,
+            Unsynced::Torn { seed } => CrashPolicy::Torn(SeededRandom::new(seed)),
         };
         let inner = self.lock();
         let disk = Arc::new(Disk::default());
@@ -101,9 +102,9 @@ impl MemoryStorage {
         for path in paths {
             let (now, durable) = (inner.names.get(path), inner.durable_names.get(path));
             let same = matches!((now, durable), (Some(now), Some(durable)) if Arc::ptr_eq(now, durable));
-            let named = if same || fate.keeps() { now } else { durable };
+            let named = if same || policy.keeps() { now } else { durable };
             if let Some(file) = named {
-                copies.insert(path.clone(), Arc::new(file.after_crash(&mut fate, disk.clone())));
+                copies.insert(path.clone(), Arc::new(file.after_crash(&mut policy, disk.clone())));
             }
         }
         let inner = Inner {
@@ -116,7 +117,8 @@ impl MemoryStorage {
         Self { inner: Arc::new(Mutex::new(inner)), disk }
     }
 
-    /// Every later sync of files whose path starts with `prefix` fails with EIO, also of files created later.
+    /// Makes every later sync fail with EIO for files whose path starts with `prefix`, including files that
+    /// are created later.
     pub fn fail_syncs(&self, prefix: &Path) {
         let mut inner = self.lock();
         inner.failing.push(prefix.to_owned());
@@ -127,50 +129,51 @@ impl MemoryStorage {
             .for_each(|(_, file)| file.fail_syncs());
     }
 
-    /// The `n`-th sync from now (1 is the next), of a file or of a directory, fails with EIO; those after it succeed, and
-    /// do not make durable what the failed one was to. Replaces an earlier order.
+    /// Makes the `n`-th file or directory sync from now (1 is the next) fail with EIO. Later syncs succeed,
+    /// but do not persist the data of the failed one. Replaces an earlier call.
     pub fn fail_nth_sync(&self, n: u64) {
         self.disk.fail_nth_sync(n);
     }
 
-    /// Syncs of files and directories so far, failed ones included.
+    /// Returns the number of file and directory syncs so far, including failed ones.
     pub fn syncs(&self) -> u64 {
         self.disk.syncs()
     }
 
-    /// The `n`-th write from now (1 is the next) writes the first half of its bytes and fails with `kind`, those after
-    /// it succeed: `StorageFull` is ENOSPC, `Other` does for EIO. Replaces an earlier order.
+    /// Makes the `n`-th write from now (1 is the next) write half of its bytes and fail with `kind`. Later
+    /// writes succeed. Use `StorageFull` for ENOSPC and `Other` for EIO. Replaces an earlier call.
     pub fn fail_nth_write(&self, n: u64, kind: io::ErrorKind) {
         self.disk.fail_nth_write(n, kind);
     }
 
-    /// Writes so far, failed ones included.
+    /// Returns the number of writes so far, including failed ones.
     pub fn writes(&self) -> u64 {
         self.disk.writes()
     }
 
-    /// Leaves `bytes` of free space: [`space`](Storage::space) says so, and what would grow files beyond it fails with
-    /// `StorageFull`. Removing and cutting files frees space again. File lengths are what counts.
+    /// Limits the free space to `bytes`, which [`space`](Storage::space) then reports. Growing files beyond
+    /// the limit fails with `StorageFull`. Usage is the sum of the file lengths, so removing or truncating
+    /// files frees space.
     pub fn set_free(&self, bytes: u64) {
         self.disk.set_free(bytes);
     }
 
-    /// How often a write or a reservation found no space.
+    /// Returns how many writes and allocations failed for lack of space.
     pub fn refused_for_space(&self) -> u64 {
         self.disk.refused()
     }
 
-    /// At most so many files may be open from now on; more fail as they do for a process at its limit.
+    /// Limits the number of open files. Further opens fail with EMFILE, as in a process at its limit.
     pub fn limit_open_files(&self, files_max: u64) {
         self.disk.limit_open_files(files_max);
     }
 
-    /// Files that are open.
+    /// Returns the number of open files.
     pub fn open_files(&self) -> u64 {
         self.disk.open_files()
     }
 
-    /// Removes a directory with all that is in it. What is open stays usable.
+    /// Removes a directory and all its contents. Open files stay usable.
     pub fn remove_dir_all(&self, dir: &Path) {
         let mut inner = self.lock();
         inner.dirs.retain(|path| !path.starts_with(dir));
@@ -178,12 +181,12 @@ impl MemoryStorage {
         gone.iter().filter_map(|path| inner.names.remove(path)).for_each(|file| file.unlink());
     }
 
-    /// A file's bytes as the process sees them.
+    /// Returns a file's current contents, including unsynced data.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         Ok(self.file(path)?.bytes())
     }
 
-    /// Replaces a file's bytes, synced: damage, as a test wants it.
+    /// Replaces a file's contents durably, so that a test can simulate corruption.
     pub fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.file(path)?.replace(bytes);
         Ok(())

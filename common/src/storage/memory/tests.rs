@@ -1,4 +1,4 @@
-//! What a crash leaves, and faults that come when ordered.
+//! Tests the simulated crashes and injected faults of the in-memory file system.
 
 use super::file::SECTOR_BYTES;
 use super::*;
@@ -21,7 +21,7 @@ fn a_crash_keeps_what_was_synced_and_named_durably() -> io::Result<()> {
 }
 
 #[test]
-fn a_sync_told_to_fail_fails_and_makes_nothing_durable() -> io::Result<()> {
+fn an_injected_sync_failure_makes_nothing_durable() -> io::Result<()> {
     let storage = MemoryStorage::new();
     storage.create_dir_all(Path::new("/d"))?;
     let path = Path::new("/d/a");
@@ -34,7 +34,7 @@ fn a_sync_told_to_fail_fails_and_makes_nothing_durable() -> io::Result<()> {
     Ok(())
 }
 
-/// A file of two sectors, both rewritten but not synced, and a new name that is not durable.
+/// Creates a file with two sectors that are rewritten but not synced, and a new name that is not durable.
 fn half_written() -> io::Result<MemoryStorage> {
     let storage = MemoryStorage::new();
     storage.create_dir_all(Path::new("/d"))?;
@@ -63,13 +63,14 @@ fn a_torn_crash_keeps_or_loses_each_sector_length_and_name_by_itself() -> io::Re
         }
         seen.insert((first[0], second[0], tail.first().copied(), left.exists(Path::new("/d/b"))?));
     }
-    // Old or new for each of both sectors; tail absent, zero or written; name absent or there.
+    // Each of the two sectors is old or new, the tail is absent, zero or written, and the new name is absent
+    // or present.
     assert_eq!(seen.len(), 2 * 2 * 3 * 2);
     Ok(())
 }
 
 #[test]
-fn syncs_fail_for_files_created_after_the_order_too() -> io::Result<()> {
+fn injected_sync_failures_also_affect_later_files() -> io::Result<()> {
     let storage = MemoryStorage::new();
     storage.create_dir_all(Path::new("/d"))?;
     storage.fail_syncs(Path::new("/d"));
@@ -118,7 +119,7 @@ fn the_nth_write_fails_half_done() -> io::Result<()> {
 }
 
 #[test]
-fn a_full_disk_takes_what_does_not_grow_and_what_fits_after_a_removal() -> io::Result<()> {
+fn a_full_disk_accepts_overwrites_and_growth_after_a_removal() -> io::Result<()> {
     let (storage, file) = one_file()?;
     let other = storage.create(Path::new("/d/b"))?;
     other.allocate(100)?;
@@ -133,7 +134,7 @@ fn a_full_disk_takes_what_does_not_grow_and_what_fits_after_a_removal() -> io::R
     other.truncate(90)?;
     assert_eq!(storage.space(Path::new("/d"))?.free, 10);
     storage.remove(Path::new("/d/b"))?;
-    // Without a name it takes no space, whatever its holder does with it.
+    // An unlinked file uses no space, even if it grows.
     other.allocate(1000)?;
     assert_eq!(storage.space(Path::new("/d"))?.free, 100);
     file.allocate(160)?;

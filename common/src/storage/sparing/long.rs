@@ -1,6 +1,7 @@
-//! A cache of descriptors: of very many files that are open for reading, only those read last have one.
+//! Caches the descriptors of read-only files. Of the many files that are logically open, only the recently
+//! read ones hold a descriptor.
 //!
-//! Lock order: a file's lock before that of the list. In the other direction only `try_lock`.
+//! A file's lock must be taken before the cache's lock. In the other order, only `try_lock` is allowed.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -11,29 +12,30 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Need, SparingStorage};
+use super::{Purpose, SparingStorage};
 use crate::storage::File;
 
-/// All of them.
-pub(super) struct LongFiles {
+/// The cache of descriptors for all long-lived read-only files.
+pub(super) struct DescriptorCache {
     files_max: usize,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Files with a descriptor that may be closed, in order of their turn. Some have been dropped.
-    open: VecDeque<Weak<LongFile>>,
-    named: HashMap<PathBuf, Weak<LongFile>>,
+    /// The files whose descriptor may be closed, in eviction order. Some entries refer to files that have
+    /// been dropped.
+    open: VecDeque<Weak<CachedFile>>,
+    named: HashMap<PathBuf, Weak<CachedFile>>,
 }
 
-/// See the module.
-pub(super) struct LongFile {
-    this: Weak<LongFile>,
+/// A long-lived read-only file whose descriptor may be closed at any time, and is reopened on the next read.
+pub(super) struct CachedFile {
+    this: Weak<CachedFile>,
     storage: SparingStorage,
     path: PathBuf,
     descriptor: Mutex<Descriptor>,
-    /// Read since its last turn: spared once.
+    /// Whether the file was read since the last eviction pass. If so, the next pass skips it once.
     used: AtomicBool,
     random_reads: AtomicBool,
 }
@@ -41,25 +43,25 @@ pub(super) struct LongFile {
 #[derive(Default)]
 struct Descriptor {
     file: Option<Arc<dyn File>>,
-    /// It has lost its name and cannot be opened again.
-    is_last: bool,
+    /// Whether the descriptor must stay open, because the file was unlinked and cannot be reopened.
+    is_pinned: bool,
 }
 
-impl LongFiles {
+impl DescriptorCache {
     pub(super) fn new(files_max: usize) -> Self {
-        LongFiles { files_max, state: Mutex::default() }
+        DescriptorCache { files_max, state: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
-    /// Closes the descriptor of a file that was not read for long; false when there is none.
+    /// Closes the descriptor of a file that was not read recently. Returns false if none can be closed.
     pub(super) fn close_one(&self) -> bool {
         self.lock().close_one()
     }
 
-    /// Prepares for the removal of `path`: a file that is open there stays readable.
+    /// Pins the descriptor of the file at `path` before the path is removed, so that the file stays readable.
     pub(super) fn keep_readable(&self, path: &Path) {
         let named = self.lock().named.remove(path);
         if let Some(file) = named.and_then(|file| file.upgrade()) {
@@ -67,7 +69,7 @@ impl LongFiles {
         }
     }
 
-    fn opened(&self, file: &LongFile) {
+    fn opened(&self, file: &CachedFile) {
         let mut state = self.lock();
         state.open.push_back(file.this.clone());
         while state.open.len() > self.files_max && state.close_one() {}
@@ -76,7 +78,8 @@ impl LongFiles {
 
 impl State {
     fn close_one(&mut self) -> bool {
-        // A file that was read since its last turn gets another one.
+        // This is second-chance eviction: a file that was read since the last pass moves to the back of the
+        // queue.
         for _ in 0..2 * self.open.len() {
             let Some(next) = self.open.pop_front() else { return false };
             let Some(file) = next.upgrade() else { continue };
@@ -85,9 +88,9 @@ impl State {
                 self.open.push_back(next);
                 continue;
             };
-            if used && !descriptor.is_last {
+            if used && !descriptor.is_pinned {
                 self.open.push_back(next);
-            } else if !descriptor.is_last {
+            } else if !descriptor.is_pinned {
                 descriptor.file = None;
                 return true;
             }
@@ -96,12 +99,12 @@ impl State {
     }
 }
 
-impl LongFile {
+impl CachedFile {
     pub(super) fn open(storage: &SparingStorage, path: &Path) -> io::Result<Arc<dyn File>> {
         let long = &storage.shared.long;
         let known = long.lock().named.get(path).and_then(Weak::upgrade);
         let file = known.unwrap_or_else(|| {
-            Arc::new_cyclic(|this| LongFile {
+            Arc::new_cyclic(|this| CachedFile {
                 this: this.clone(),
                 storage: storage.clone(),
                 path: path.to_owned(),
@@ -110,7 +113,7 @@ impl LongFile {
                 random_reads: AtomicBool::new(false),
             })
         });
-        // So that a file that is not there is told now.
+        // The file is opened now, so that a missing file is reported to this caller.
         file.file()?;
         long.lock().named.insert(path.to_owned(), file.this.clone());
         Ok(file)
@@ -120,9 +123,9 @@ impl LongFile {
         self.descriptor.lock()
     }
 
-    fn open_again(&self, need: Need) -> io::Result<Arc<dyn File>> {
+    fn open_again(&self, purpose: Purpose) -> io::Result<Arc<dyn File>> {
         let SparingStorage { below, shared } = &self.storage;
-        let file = shared.patiently(need, || below.open_read_only(&self.path))?;
+        let file = shared.with_descriptor(purpose, || below.open_read_only(&self.path))?;
         if self.random_reads.load(Ordering::Relaxed) {
             file.expect_random_reads();
         }
@@ -135,7 +138,7 @@ impl LongFile {
         if let Some(file) = &descriptor.file {
             return Ok(file.clone());
         }
-        let file = self.open_again(Need::Reading)?;
+        let file = self.open_again(Purpose::Reading)?;
         descriptor.file = Some(file.clone());
         drop(descriptor);
         self.storage.shared.long.opened(self);
@@ -145,24 +148,24 @@ impl LongFile {
     fn keep_open(&self) {
         let mut descriptor = self.lock();
         if descriptor.file.is_none() {
-            // If this fails the next read reports it.
-            descriptor.file = self.open_again(Need::Durability).ok();
+            // If the open fails, the next read reports the error.
+            descriptor.file = self.open_again(Purpose::Durability).ok();
         }
-        descriptor.is_last = true;
+        descriptor.is_pinned = true;
     }
 }
 
-impl File for LongFile {
+impl File for CachedFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.file()?.read_exact_at(buffer, offset)
     }
 
     fn write_all_at(&self, _: &[u8], _: u64) -> io::Result<()> {
-        Err(only_read())
+        Err(read_only_error())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        Err(only_read())
+        Err(read_only_error())
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -174,11 +177,11 @@ impl File for LongFile {
     }
 
     fn allocate(&self, _: u64) -> io::Result<()> {
-        Err(only_read())
+        Err(read_only_error())
     }
 
     fn truncate(&self, _: u64) -> io::Result<()> {
-        Err(only_read())
+        Err(read_only_error())
     }
 
     fn expect_random_reads(&self) {
@@ -195,6 +198,6 @@ impl File for LongFile {
     }
 }
 
-fn only_read() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, "this file was opened to be read")
+fn read_only_error() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, "the file is open for reading only")
 }

@@ -1,5 +1,5 @@
-//! A process at its limit of open files: operations that need a descriptor wait, and files that are read have
-//! none.
+//! Tests a process at its limit of open files: opens wait for a descriptor, and read-only files release
+//! theirs.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ fn path(n: u8) -> PathBuf {
     format!("/d/{n}").into()
 }
 
-/// Files of one byte each, which tells their number.
+/// Creates files that each contain their own number as a single byte.
 fn disk(files: u8) -> MemoryStorage {
     let disk = MemoryStorage::new();
     disk.create_dir_all(Path::new("/d")).unwrap();
@@ -40,21 +40,21 @@ fn more_files_can_be_read_than_may_be_open() {
             assert!(disk.open_files() <= 4);
         }
     }
-    // A reader may hold a file whose name goes.
+    // A reader may still hold a file that is unlinked.
     (0..5).for_each(|n| storage.remove(&path(n)).unwrap());
     let left = disk.open_files();
-    assert!((5..=9).contains(&left), "those without a name stay open: {left}");
+    assert!((5..=9).contains(&left), "unlinked files stay open: {left}");
     disk.limit_open_files(20);
     for (n, file) in (0..).zip(&files) {
         assert_eq!(first_byte(&**file), n);
     }
     drop(files);
     assert_eq!(disk.open_files(), 0);
-    assert!(storage.open_for_long(&path(0)).is_err(), "it is gone");
+    assert!(storage.open_for_long(&path(0)).is_err(), "the file was removed");
 }
 
 #[test]
-fn what_is_written_takes_the_place_of_what_is_read() {
+fn opening_for_writing_evicts_a_read_only_descriptor() {
     let disk = disk(3);
     disk.limit_open_files(3);
     let storage = SparingStorage::with_long_files(Arc::new(disk), 10);
@@ -65,7 +65,7 @@ fn what_is_written_takes_the_place_of_what_is_read() {
 }
 
 #[test]
-fn a_file_that_cannot_be_opened_for_want_of_descriptors_is_opened_when_there_is_one() {
+fn an_open_waits_until_a_descriptor_is_free() {
     let disk = disk(1);
     let connection = disk.open(&path(0)).unwrap();
     disk.limit_open_files(1);
