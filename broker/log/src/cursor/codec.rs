@@ -7,6 +7,7 @@ use prost::Message;
 use roaring::RoaringBitmap;
 
 use super::batches::Batches;
+use super::error::DecodeError;
 use super::ranges::{AckedRange, AckedSet};
 use super::snapshot::Snapshot;
 use crate::managed_ledger::MarkDelete;
@@ -37,10 +38,9 @@ pub(super) fn encode(snapshot: &Snapshot) -> Bytes {
 }
 
 /// Decodes a cursor record. Accepts both of Pulsar's forms of acknowledged ranges.
-pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, String> {
-    let info = wire::PositionInfo::decode(bytes).map_err(|error| error.to_string())?;
-    let mark = MarkDelete::from_wire(info.ledger_id, info.entry_id)
-        .ok_or("the mark-delete position has a negative ledger id")?;
+pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, DecodeError> {
+    let info = wire::PositionInfo::decode(bytes)?;
+    let mark = MarkDelete::from_wire(info.ledger_id, info.entry_id).ok_or(DecodeError::InvalidMarkDelete)?;
     let mut ranges = decode_ranges(&info.individual_deleted_messages)?;
     for ledger in &info.individual_deleted_message_ranges {
         ranges.extend(decode_bits(ledger)?);
@@ -63,7 +63,7 @@ pub(super) fn encode_ranges(ranges: impl Iterator<Item = AckedRange>) -> Vec<wir
 
 /// Decodes acknowledged ranges. A range that spans several ledgers is cut down to its last ledger, because
 /// losing an acknowledgement is safe and inventing one is not.
-pub(super) fn decode_ranges(ranges: &[wire::MessageRange]) -> Result<Vec<AckedRange>, String> {
+pub(super) fn decode_ranges(ranges: &[wire::MessageRange]) -> Result<Vec<AckedRange>, DecodeError> {
     let mut decoded = Vec::with_capacity(ranges.len());
     for range in ranges {
         let (lower, upper) = (&range.lower_endpoint, &range.upper_endpoint);
@@ -72,7 +72,7 @@ pub(super) fn decode_ranges(ranges: &[wire::MessageRange]) -> Result<Vec<AckedRa
             if lower.ledger_id == upper.ledger_id { EntryId::from_wire(lower.entry_id) } else { None };
         let first = below.map_or(EntryId::ZERO, EntryId::next);
         if lower.ledger_id > upper.ledger_id || first > last.entry_id {
-            return Err("a range of acknowledged entries ends before it begins".into());
+            return Err(DecodeError::InvertedRange);
         }
         decoded.push(AckedRange { ledger_id: last.ledger_id, first, last: last.entry_id });
     }
@@ -90,7 +90,9 @@ pub(super) fn encode_batches(batches: &Batches) -> Vec<wire::BatchedEntryDeletio
     batches.iter().map(one).collect()
 }
 
-pub(super) fn decode_batches(batches: &[wire::BatchedEntryDeletionIndexInfo]) -> Result<Batches, String> {
+pub(super) fn decode_batches(
+    batches: &[wire::BatchedEntryDeletionIndexInfo],
+) -> Result<Batches, DecodeError> {
     let mut decoded = Batches::default();
     for batch in batches {
         let set = batch.delete_set.iter().map(|word| *word as u64).collect();
@@ -107,10 +109,11 @@ pub(super) fn decode_properties(properties: Vec<wire::LongProperty>) -> Vec<(Str
     properties.into_iter().map(|property| (property.name, property.value)).collect()
 }
 
-fn position(wire: &wire::NestedPositionInfo) -> Result<Position, String> {
-    let ledger = LedgerId::from_wire(wire.ledger_id).ok_or("a position has a negative ledger id")?;
-    let entry = EntryId::from_wire(wire.entry_id).ok_or("a position has a negative entry id")?;
-    Ok(Position::new(ledger, entry))
+fn position(wire: &wire::NestedPositionInfo) -> Result<Position, DecodeError> {
+    match (LedgerId::from_wire(wire.ledger_id), EntryId::from_wire(wire.entry_id)) {
+        (Some(ledger), Some(entry)) => Ok(Position::new(ledger, entry)),
+        _ => Err(DecodeError::InvalidPosition { ledger_id: wire.ledger_id, entry_id: wire.entry_id }),
+    }
 }
 
 /// Approximate encoded sizes in bytes: one range, one bit set word of zeros, and the extra cost of a non-zero
@@ -141,9 +144,8 @@ fn encode_bits(ledger_id: LedgerId, entries: &RoaringBitmap) -> Option<wire::Lon
     Some(wire::LongListMap { key: ledger_id.to_wire(), values })
 }
 
-fn decode_bits(ledger: &wire::LongListMap) -> Result<Vec<AckedRange>, String> {
-    let ledger_id = LedgerId::from_wire(ledger.key)
-        .ok_or("a bit set of acknowledged entries has a negative ledger id")?;
+fn decode_bits(ledger: &wire::LongListMap) -> Result<Vec<AckedRange>, DecodeError> {
+    let ledger_id = LedgerId::from_wire(ledger.key).ok_or(DecodeError::InvalidBitSetLedger(ledger.key))?;
     let mut ranges = Vec::new();
     for (index, word) in ledger.values.iter().enumerate() {
         let mut left = *word as u64;

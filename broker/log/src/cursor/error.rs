@@ -1,4 +1,4 @@
-//! Defines the error type of cursor operations.
+//! Defines the error types of cursor operations.
 
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::LedgerError;
@@ -63,5 +63,39 @@ impl From<MlError> for CursorError {
             MlError::Ledger(error) => Self::Ledger(error),
             MlError::Metadata(error) => Self::Metadata(error),
         }
+    }
+}
+
+/// The reason why the stored state of a cursor cannot be decoded. It becomes [`CursorError::Corrupt`].
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error(transparent)]
+    Protobuf(#[from] prost::DecodeError),
+    #[error("the cursor name is not URL-encoded UTF-8")]
+    InvalidName,
+    #[error("the mark-delete position has a negative ledger id")]
+    InvalidMarkDelete,
+    #[error("neither the cursor's metadata nor its ledger has a mark-delete position")]
+    MissingMarkDelete,
+    #[error("the acknowledged position {ledger_id}:{entry_id} has a negative ledger or entry id")]
+    InvalidPosition { ledger_id: i64, entry_id: i64 },
+    #[error("a bit set of acknowledged entries has the negative ledger id {0}")]
+    InvalidBitSetLedger(i64),
+    #[error("a range of acknowledged entries ends before it begins")]
+    InvertedRange,
+    #[error("the last entry of the cursor ledger is missing")]
+    MissingLastEntry,
+    #[error("a part of a split record is shorter than its header")]
+    TruncatedPart,
+    #[error("part index {index} is out of range for a record of {count} parts")]
+    InvalidPartIndex { index: u32, count: u32 },
+    #[error("the part with index {index} of a split record is missing")]
+    MissingPart { index: u32 },
+}
+
+impl DecodeError {
+    /// Converts the error into the one that callers get for the cursor `name`.
+    pub(super) fn for_cursor(self, name: &str) -> CursorError {
+        CursorError::Corrupt { name: name.to_owned(), reason: self.to_string() }
     }
 }

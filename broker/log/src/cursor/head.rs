@@ -9,6 +9,7 @@ use magnetar_proto::pulsar::managed_ledger as wire;
 use prost::Message;
 
 use super::codec;
+use super::error::DecodeError;
 use super::snapshot::Snapshot;
 use crate::managed_ledger::MarkDelete;
 
@@ -55,21 +56,21 @@ impl Head {
         info.encode_to_vec().into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let info = wire::ManagedCursorInfo::decode(bytes).map_err(|error| error.to_string())?;
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let info = wire::ManagedCursorInfo::decode(bytes)?;
         let ledger = LedgerId::from_wire(info.cursors_ledger_id);
         let snapshot = match info.mark_delete_ledger_id {
             None => None,
             Some(id) => Some(Snapshot {
                 mark: MarkDelete::from_wire(id, info.mark_delete_entry_id.unwrap_or(-1))
-                    .ok_or("the mark-delete position has a negative ledger id")?,
+                    .ok_or(DecodeError::InvalidMarkDelete)?,
                 acked: codec::decode_ranges(&info.individual_deleted_messages)?.into_iter().collect(),
                 batches: codec::decode_batches(&info.batched_entry_deletion_index_info)?,
                 properties: codec::decode_properties(info.properties),
             }),
         };
         if ledger.is_none() && snapshot.is_none() {
-            return Err("the record has neither a cursor ledger nor a mark-delete position".into());
+            return Err(DecodeError::MissingMarkDelete);
         }
         let properties =
             info.cursor_properties.into_iter().map(|property| (property.name, property.value)).collect();

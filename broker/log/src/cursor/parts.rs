@@ -6,6 +6,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::error::DecodeError;
+
 /// Maximum size of a record that is written as a single entry, and of each part of a larger record.
 const PART_BYTES: usize = 1 << 20;
 
@@ -45,23 +47,23 @@ pub(super) fn split(record: Bytes) -> Vec<Bytes> {
 
 /// Classifies a ledger entry as a whole record or a part. Only the part header is validated here; the content
 /// is validated when the record is decoded.
-pub(super) fn parse(mut entry: Bytes) -> Result<Piece, String> {
+pub(super) fn parse(mut entry: Bytes) -> Result<Piece, DecodeError> {
     if !entry.starts_with(MAGIC) {
         return Ok(Piece::Whole(entry));
     }
     if entry.len() < HEADER_BYTES {
-        return Err("a part of a record is shorter than its header".into());
+        return Err(DecodeError::TruncatedPart);
     }
     entry.advance(MAGIC.len());
     let (index, count) = (entry.get_u32(), entry.get_u32());
     if index >= count {
-        return Err(format!("part index {index} is out of range for a record of {count} parts"));
+        return Err(DecodeError::InvalidPartIndex { index, count });
     }
     Ok(Piece::Part { index, count, bytes: entry })
 }
 
 /// Reassembles a record from all of its parts, given in order.
-pub(super) fn join(pieces: Vec<Piece>) -> Result<Bytes, String> {
+pub(super) fn join(pieces: Vec<Piece>) -> Result<Bytes, DecodeError> {
     let expected = pieces.len() as u32;
     let mut record = BytesMut::new();
     for (number, piece) in (0..).zip(pieces) {
@@ -69,21 +71,10 @@ pub(super) fn join(pieces: Vec<Piece>) -> Result<Bytes, String> {
             Piece::Part { index, count, bytes } if index == number && count == expected => {
                 record.extend_from_slice(&bytes);
             }
-            other => {
-                return Err(format!("part {number} of {expected} of a record is missing: {}", other.name()));
-            }
+            _ => return Err(DecodeError::MissingPart { index: number }),
         }
     }
     Ok(record.freeze())
-}
-
-impl Piece {
-    fn name(&self) -> String {
-        match self {
-            Piece::Whole(_) => "found a whole record instead".into(),
-            Piece::Part { index, count, .. } => format!("found part {index} of {count} instead"),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use magnetar_proto::ids::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
 use super::codec;
-use super::error::CursorError;
+use super::error::{CursorError, DecodeError};
 use super::head::Head;
 use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
@@ -61,9 +61,7 @@ impl StoredCursor {
     /// Creates the value from a listed record. `child` is the last component of the record's key, which is
     /// the URL-encoded cursor name.
     pub fn new(child: &str, head: Value) -> Result<Self, CursorError> {
-        let reason = "the cursor name is not URL-encoded UTF-8".to_owned();
-        let name = topic_name::decode(child);
-        let name = name.ok_or_else(|| CursorError::Corrupt { name: child.to_owned(), reason })?;
+        let name = topic_name::decode(child).ok_or_else(|| DecodeError::InvalidName.for_cursor(child))?;
         Ok(StoredCursor { name, head })
     }
 
@@ -76,8 +74,7 @@ impl StoredCursor {
     /// Returns the cursor's state without taking the cursor over, or `None` if the state is stored in a
     /// cursor ledger.
     pub fn state(&self, ledgers: &LedgerList) -> Result<Option<Cursor>, CursorError> {
-        let corrupt = |reason| CursorError::Corrupt { name: self.name.clone(), reason };
-        let head = Head::decode(&self.head.bytes).map_err(corrupt)?;
+        let head = Head::decode(&self.head.bytes).map_err(|error| error.for_cursor(&self.name))?;
         let inline = head.snapshot.filter(|_| head.ledger.is_none());
         Ok(inline.map(|snapshot| Cursor::restore(&snapshot, ledgers)))
     }
@@ -327,7 +324,7 @@ impl CursorStore {
 
     pub(super) fn decode_head(&mut self, value: Value) -> Result<Head, CursorError> {
         self.version = value.version;
-        Head::decode(&value.bytes).map_err(|reason| self.corrupt(reason))
+        Head::decode(&value.bytes).map_err(|error| self.corrupt(error))
     }
 
     pub(super) async fn recover_snapshot(&mut self, head: Head) -> Result<Snapshot, CursorError> {
@@ -339,9 +336,7 @@ impl CursorStore {
             None => None,
             Some(id) => self.last_record(id).await?,
         };
-        recorded.or(head.snapshot).ok_or_else(|| {
-            self.corrupt("neither the record nor its cursor ledger has a mark-delete position".into())
-        })
+        recorded.or(head.snapshot).ok_or_else(|| self.corrupt(DecodeError::MissingMarkDelete))
     }
 
     /// Recovers the cursor ledger and returns its newest snapshot.
@@ -359,7 +354,7 @@ impl CursorStore {
             Err(error) => return Err(error.into()),
         };
         match self.newest_record(&reader).await? {
-            Some(record) => codec::decode(&record).map(Some).map_err(|reason| self.corrupt(reason)),
+            Some(record) => codec::decode(&record).map(Some).map_err(|error| self.corrupt(error)),
             None => Ok(None),
         }
     }
@@ -372,14 +367,13 @@ impl CursorStore {
             let (index, complete) = match self.pieces(reader, last, last).await?.pop() {
                 Some(Piece::Whole(record)) => return Ok(Some(record)),
                 Some(Piece::Part { index, count, .. }) => (u64::from(index), index + 1 == count),
-                None => return Err(self.corrupt("the last entry of the cursor ledger is missing".into())),
+                None => return Err(self.corrupt(DecodeError::MissingLastEntry)),
             };
             let first = last.0.checked_sub(index).map(EntryId);
-            let first =
-                first.ok_or_else(|| self.corrupt("the first part of a split record is missing".into()))?;
+            let first = first.ok_or_else(|| self.corrupt(DecodeError::MissingPart { index: 0 }))?;
             if complete {
                 let record = parts::join(self.pieces(reader, first, last).await?);
-                return record.map(Some).map_err(|reason| self.corrupt(reason));
+                return record.map(Some).map_err(|error| self.corrupt(error));
             }
             end = first.prev();
         }
@@ -394,7 +388,7 @@ impl CursorStore {
     ) -> Result<Vec<Piece>, CursorError> {
         let entries = reader.read(first, last, usize::MAX).await?;
         let pieces = entries.into_iter().map(|(_, entry)| parts::parse(entry));
-        pieces.collect::<Result<_, _>>().map_err(|reason| self.corrupt(reason))
+        pieces.collect::<Result<_, _>>().map_err(|error| self.corrupt(error))
     }
 
     /// Writes the head. If the state fits, it is stored in the head and the cursor ledger is deleted. The
@@ -508,8 +502,8 @@ impl CursorStore {
         }
     }
 
-    fn corrupt(&self, reason: String) -> CursorError {
-        CursorError::Corrupt { name: self.name.clone(), reason }
+    fn corrupt(&self, error: DecodeError) -> CursorError {
+        error.for_cursor(&self.name)
     }
 }
 

@@ -8,6 +8,7 @@ use super::super::tree::{Change, Outcome, Tree};
 use super::file::{self, CreateMode, OpenDatabase, Records};
 use super::{MetadataLost, OpenError};
 use crate::clock::SharedClock;
+use crate::metadata::MetadataError;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -75,8 +76,10 @@ impl File {
 
     /// Writes changes atomically and durably. After an error, [`settle`](Self::settle) determines whether
     /// they reached the file.
-    pub(super) fn write(&mut self, changes: &[Change]) -> Result<(), String> {
-        let Some(records) = &self.records else { return Err(self.rejection_reason().unwrap_or_default()) };
+    pub(super) fn write(&mut self, changes: &[Change]) -> Result<(), MetadataError> {
+        let Some(records) = &self.records else {
+            return Err(MetadataError::Unavailable(self.rejection_reason().unwrap_or_default()));
+        };
         match records.write(changes) {
             Ok(()) => {
                 if let Some(failure) = &mut self.failure {
@@ -92,7 +95,7 @@ impl File {
                 if let Some(failure) = &mut self.failure {
                     failure.unsettled = changes.to_vec();
                 }
-                Err(reason)
+                Err(MetadataError::Unavailable(reason))
             }
         }
     }

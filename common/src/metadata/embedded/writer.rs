@@ -177,7 +177,7 @@ impl Writer {
         if changes.iter().all(|change| self.stays_in_memory(change)) {
             return Ok(());
         }
-        self.file.write(changes).map_err(MetadataError::Unavailable)
+        self.file.write(changes)
     }
 
     /// Returns whether a change affects only an ephemeral key, and so needs no write to the file.
