@@ -73,6 +73,12 @@ impl Batches {
         self.ledgers.is_empty()
     }
 
+    /// Returns the position of the oldest partly acknowledged batch.
+    pub(super) fn first(&self) -> Option<Position> {
+        let (ledger_id, sets) = self.ledgers.first_key_value()?;
+        Some(Position::new(*ledger_id, *sets.first_key_value()?.0))
+    }
+
     /// Returns the position of the newest partly acknowledged batch.
     pub(super) fn last(&self) -> Option<Position> {
         let (ledger_id, sets) = self.ledgers.last_key_value()?;

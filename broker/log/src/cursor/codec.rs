@@ -53,7 +53,15 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, DecodeError> {
 pub(super) fn encode_ranges(ranges: impl Iterator<Item = AckedRange>) -> Vec<wire::MessageRange> {
     let end =
         |ledger: LedgerId, entry| wire::NestedPositionInfo { ledger_id: ledger.to_wire(), entry_id: entry };
+    let mut previous_end = None;
     ranges
+        .inspect(|range| {
+            assert!(
+                previous_end < Some((range.ledger_id, range.first)) && range.first <= range.last,
+                "acknowledged ranges must ascend and must not overlap (at {range})"
+            );
+            previous_end = Some((range.ledger_id, range.last));
+        })
         .map(|range| wire::MessageRange {
             lower_endpoint: end(range.ledger_id, EntryId::option_to_wire(range.first.prev())),
             upper_endpoint: end(range.ledger_id, range.last.to_wire()),

@@ -29,6 +29,7 @@ pub(super) enum Piece {
 
 /// Returns the ledger entries that store a record, in order.
 pub(super) fn split(record: Bytes) -> Vec<Bytes> {
+    assert!(!record.starts_with(MAGIC), "a cursor record must not be mistakable for a part of one");
     if record.len() <= PART_BYTES {
         return vec![record];
     }

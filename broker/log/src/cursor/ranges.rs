@@ -98,6 +98,12 @@ impl AckedSet {
         acks.zip(index(position.entry_id)).is_some_and(|(acks, entry)| acks.bitmap.contains(entry))
     }
 
+    /// Returns the lowest position in the set.
+    pub(super) fn first(&self) -> Option<Position> {
+        let (ledger_id, acks) = self.ledgers.first_key_value()?;
+        Some(Position::new(*ledger_id, EntryId(u64::from(acks.bitmap.min()?))))
+    }
+
     /// Returns the highest position in the set.
     pub(super) fn last(&self) -> Option<Position> {
         let (ledger_id, acks) = self.ledgers.last_key_value()?;

@@ -218,12 +218,28 @@ impl Cursor {
 
     /// Returns a snapshot of the state to persist.
     pub fn snapshot(&self) -> Snapshot {
+        self.assert_acks_follow_mark();
         Snapshot {
             mark: self.mark,
             acked: self.acked.clone(),
             batches: self.batches.clone(),
             properties: self.properties.clone(),
         }
+    }
+
+    /// Asserts that all individually tracked acknowledgements lie after the mark-delete position.
+    fn assert_acks_follow_mark(&self) {
+        let follows_mark = |position| !self.mark.covers(position);
+        assert!(
+            self.acked.first().is_none_or(follows_mark),
+            "individually acknowledged entries must lie after the mark-delete position {}",
+            self.mark
+        );
+        assert!(
+            self.batches.first().is_none_or(follows_mark),
+            "partly acknowledged batches must lie after the mark-delete position {}",
+            self.mark
+        );
     }
 
     fn is_in_compacted_range(&self, ledgers: &LedgerList) -> bool {
@@ -250,6 +266,7 @@ impl Cursor {
             self.acked.remove_through(self.mark);
         }
         self.batches.remove_through(self.mark);
+        self.assert_acks_follow_mark();
         assert!(
             ledgers.is_empty()
                 || ledgers.is_before_all(self.mark.ledger_id)

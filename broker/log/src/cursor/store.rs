@@ -164,6 +164,11 @@ impl CursorStore {
             return Err(CursorError::TooLarge { name: self.name.clone(), bytes: record.len() });
         }
         if let Some(writer) = self.writer.get_mut().as_mut().filter(|writer| !is_full(writer)) {
+            assert_eq!(
+                Some(writer.id()),
+                self.ledger,
+                "a cursor's state must be written to the ledger that recovery reads"
+            );
             match append(writer, record.clone()).await {
                 Ok(()) => {
                     WRITE_FAILURES.worked();

@@ -159,7 +159,11 @@ impl ManagedLedger {
         self.trim_missed |= ledgers_to_delete.len() > LEDGERS_PER_TRANSACTION;
         ledgers_to_delete.truncate(LEDGERS_PER_TRANSACTION);
         let count = ledgers_to_delete.len();
-        if count > 0 {
+        if let Some(newest) = ledgers_to_delete.last() {
+            assert!(
+                matches!(self.state_of(*newest), Some(LedgerState::Closed { .. })),
+                "ledger {newest} must be closed before it is trimmed"
+            );
             self.pending_deletion = Some(self.info.drop_ledgers(&ledgers_to_delete));
             self.update_view();
         }

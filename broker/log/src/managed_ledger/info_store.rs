@@ -107,6 +107,10 @@ impl InfoStore {
     /// to write. Cancel-safe. An error is final, because another broker may own the record.
     pub(super) async fn next(&mut self) -> Result<u64, MlError> {
         if self.write.is_none() && self.durable < self.generation {
+            debug_assert!(
+                self.dropped.iter().all(|id| self.record.list.get(*id).is_none()),
+                "a ledger must not be deleted while the record lists it"
+            );
             let future = put_checked(
                 self.metadata.clone(),
                 self.clock.clone(),
@@ -123,6 +127,10 @@ impl InfoStore {
         let generation = write.generation;
         self.write = None;
         self.version = result?;
+        assert!(
+            self.durable < generation && generation <= self.generation,
+            "writes of the record must complete in the order of its changes"
+        );
         self.durable = generation;
         Ok(generation)
     }
@@ -140,6 +148,7 @@ impl InfoStore {
     /// Returns a conditional put of the record with `change` applied, for a transaction that closes or
     /// deletes the managed ledger. The record in memory is not changed. All earlier changes must be durable.
     pub(super) fn last_put(&self, change: impl FnOnce(&mut Record)) -> Op {
+        assert!(self.is_settled(), "the final write of the record must not overtake a pending write");
         let mut record = self.record.clone();
         change(&mut record);
         let (key, expect) = (self.key.clone(), Expect::Version(self.version));

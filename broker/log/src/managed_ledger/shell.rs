@@ -167,6 +167,10 @@ impl ManagedLedger {
         }
         let position =
             self.tail.append(prefix, entry).map_err(|(reason, entry)| AppendRefused { reason, entry })?;
+        assert!(
+            Some(position) > self.last_confirmed(),
+            "the new entry {position} must follow all confirmed entries"
+        );
         self.roll_over_if_due();
         Ok(position)
     }
@@ -274,6 +278,11 @@ impl ManagedLedger {
         if self.last_confirmed() == Some(up_to) {
             return;
         }
+        let ledger = self.ledgers().get(up_to.ledger_id);
+        assert!(
+            ledger.is_some_and(|info| info.entries().is_none_or(|entries| up_to.entry_id.0 < entries)),
+            "the confirmed entry {up_to} must be within a listed ledger, or recovery would not find it"
+        );
         self.info.record_mut().list.confirm(up_to);
         self.confirmed_unreported = true;
     }
@@ -349,6 +358,15 @@ impl ManagedLedger {
     }
 
     pub(super) fn start_using(&mut self, writer: Writer) {
+        assert!(
+            matches!(self.tail, Tail::Idle | Tail::Writing { .. }),
+            "a new ledger must not be used while the previous one is still being closed"
+        );
+        assert_eq!(
+            self.state_of(writer.id()),
+            Some(LedgerState::Open),
+            "a ledger must be listed as open before its first entry is written"
+        );
         self.last_create_failed = false;
         CREATE_FAILURES.worked();
         match self.tail {
@@ -359,6 +377,7 @@ impl ManagedLedger {
                 }
             }
             _ => {
+                self.assert_closed_before(writer.id());
                 self.tail = Tail::Writing { writer, opened_at: self.env.clock.now() };
                 self.events.push_back(MlEvent::Writable);
             }
@@ -382,6 +401,11 @@ impl ManagedLedger {
 
     fn record_closed(&mut self, id: LedgerId, closed: ClosedLedger) {
         let entries = closed.last_entry.map_or(0, |last| last.0 + 1);
+        assert_eq!(
+            self.state_of(id),
+            Some(LedgerState::Sealed { entries }),
+            "ledger {id} must be closed with exactly the entries that were appended to it"
+        );
         let closed_at_ms = self.env.clock.unix_ms();
         if entries == 0 && self.pending_deletion.is_none() {
             assert!(
@@ -399,6 +423,7 @@ impl ManagedLedger {
     /// already returned to the caller.
     fn use_next(&mut self, next: NextLedger) {
         let NextLedger { mut writer, queue } = next;
+        self.assert_closed_before(writer.id());
         for (index, (prefix, entry)) in queue.into_entries().enumerate() {
             match writer.append_parts(prefix, entry) {
                 Ok(id) => assert_eq!(
@@ -410,6 +435,21 @@ impl ManagedLedger {
             }
         }
         self.tail = Tail::Writing { writer, opened_at: self.env.clock.now() };
+    }
+
+    /// Returns the state of a ledger, or `None` if it is not in the list.
+    pub(super) fn state_of(&self, id: LedgerId) -> Option<LedgerState> {
+        self.ledgers().get(id).map(|info| info.state)
+    }
+
+    /// Asserts that no earlier ledger can still confirm entries. This keeps confirmations, and so the
+    /// producers' receipts, in order across a rollover.
+    fn assert_closed_before(&self, id: LedgerId) {
+        let mut earlier = self.ledgers().iter().rev().skip_while(|(other, _)| *other >= id);
+        assert!(
+            earlier.next().is_none_or(|(_, info)| matches!(info.state, LedgerState::Closed { .. })),
+            "ledger {id} must not receive entries before the previous ledger is closed"
+        );
     }
 
     pub(super) fn update_view(&self) {

@@ -108,6 +108,11 @@ impl Tail {
     pub(super) fn seal(&mut self, next: Option<NextLedger>) -> Option<(LedgerId, u64)> {
         match std::mem::replace(self, Self::Failed) {
             Self::Writing { writer, .. } => {
+                assert!(
+                    next.as_ref()
+                        .is_none_or(|next| next.writer.id() > writer.id() && entries_of(&next.writer) == 0),
+                    "a rollover must continue in an empty ledger with a higher id"
+                );
                 let sealed = (writer.id(), entries_of(&writer));
                 *self = Self::Draining { old: writer, next };
                 Some(sealed)
