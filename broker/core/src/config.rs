@@ -1,4 +1,4 @@
-//! What a user tunes of a broker. Defaults are written here and nowhere else.
+//! Defines the broker's configuration. Its defaults are written here and nowhere else.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,113 +12,125 @@ use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE;
 
-/// Memory for each connection that there may be: an idle one takes 12 KB here and as much in the kernel, one that reads slowly at
-/// least 16 KiB more.
+/// Memory allowance per connection, from which the default connection limit is derived. An idle connection
+/// uses 12 KB in the broker and as much in the kernel. A slow reader uses at least 16 KiB more.
 const CONNECTION_BYTES: u64 = 64 << 10;
 
 /// Whether other brokers share the metadata store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Membership {
-    /// This one serves every topic.
+    /// This broker is the only one and serves every topic.
     Alone,
-    /// Each serves some of the bundles. One that is silent for `lease` loses its own; shorter than 2 s is taken for 2 s.
+    /// Each broker serves some of the bundles. A broker that does not renew its lease for `lease` loses its
+    /// bundles. Values below 2 s are raised to 2 s.
     Cluster { lease: Duration },
 }
 
-/// The ports with TLS; 0 means any free one.
+/// The broker's TLS ports and certificate files. Port 0 selects any free port.
 #[derive(Clone, Debug)]
 pub struct TlsPorts {
     pub files: TlsConfig,
     pub broker_port: u16,
     pub https_port: u16,
-    /// QUIC is served too, on the UDP port with the number of `broker_port`.
+    /// Whether QUIC is also served, on the UDP port with the same number as `broker_port`.
     pub quic: bool,
-    /// The other ports answer probes, and tell all others to use TLS.
+    /// Whether TLS is mandatory. If so, the plaintext ports serve only health probes and reject other
+    /// requests with an error that asks for TLS.
     pub required: bool,
 }
 
-/// The listeners for Kafka's clients. A port of 0 means any free one.
+/// The configuration of the Kafka listeners. Port 0 selects any free port.
 #[derive(Clone, Debug)]
 pub struct KafkaConfig {
     pub port: Option<KafkaPort>,
-    /// Needs the files of [`BrokerConfig::tls`].
+    /// The Kafka port with TLS. It uses the certificate files of [`BrokerConfig::tls`].
     pub tls_port: Option<KafkaPort>,
-    /// Of topics that are named without one, and of groups, unless a client chooses another when it signs in.
+    /// The default namespace for consumer groups and for topic names without a namespace. A client can choose
+    /// another one when it authenticates.
     pub namespace: NamespaceName,
-    /// Of a topic that is created without saying how many.
+    /// Default number of partitions for a topic that is created without a partition count.
     pub partitions: u32,
 }
 
 #[derive(Clone, Debug)]
 pub struct KafkaPort {
     pub number: u16,
-    /// What clients are told to dial. `None`: the broker's host, and the port that is listened on.
+    /// The address that is advertised to clients. `None` means the broker's host and the bound port.
     pub advertise: Option<HostPort>,
 }
 
-/// Sizes are bytes. The defaults suit one broker with three bookies; where memory is scarce those of buffers are smaller.
+/// The configuration of a broker. Sizes are in bytes. The defaults suit one broker with three bookies, and
+/// the default buffer sizes shrink on machines with little memory.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
-    /// Name of the cluster; the first start writes it into the metadata.
+    /// The name of the cluster. The first broker to start writes it to the metadata store.
     pub cluster: String,
     /// Whether other brokers share the metadata store.
     pub membership: Membership,
-    /// Further addresses for clients, by name: `pulsar://host:port`, `pulsar+ssl://host:port`, or both with a comma between.
+    /// Additional advertised listeners, by name. Each value is `pulsar://host:port`,
+    /// `pulsar+ssl://host:port`, or both separated by a comma.
     pub listeners: BTreeMap<String, String>,
-    /// Address both listeners bind to.
+    /// The IP address that the listeners bind to.
     pub bind: IpAddr,
-    /// Port of the binary protocol; 0 means any free one.
+    /// The port of Pulsar's binary protocol. 0 selects any free port.
     pub broker_port: u16,
-    /// Port of the admin REST API; 0 means any free one.
+    /// The port of the admin REST API. 0 selects any free port.
     pub http_port: u16,
-    /// `None`: there are none.
+    /// The TLS ports, or `None` if TLS is disabled.
     pub tls: Option<TlsPorts>,
-    /// `None`: Kafka's protocol is not spoken.
+    /// The Kafka listeners, or `None` if the Kafka protocol is disabled.
     pub kafka: Option<KafkaConfig>,
-    /// `None`: everyone may do everything.
+    /// The authentication and authorization settings. With `None`, every client has all permissions.
     pub auth: Option<AuthConfig>,
-    /// Set: other brokers are called with TLS only.
+    /// The TLS settings for connections to other brokers. If set, this broker never connects to them without
+    /// TLS.
     pub peer_tls: Option<TlsClientConfig>,
-    /// What this broker shows to others, beside its certificate.
+    /// The credentials that this broker presents to other brokers, in addition to its client certificate.
     pub peer_credentials: CredentialsFrom,
-    /// Host that clients are told to dial. `None`: the bind address, or loopback if that is unspecified.
+    /// The host that is advertised to clients. `None` means the bind address, or loopback if the bind address
+    /// is unspecified.
     pub advertise: Option<String>,
-    /// Bookies over which a ledger is spread.
+    /// The ensemble size: the number of bookies that a ledger is striped across.
     pub ensemble: u32,
-    /// Bookies that get each entry.
+    /// Number of bookies that each entry is written to.
     pub write_quorum: u32,
-    /// Bookies that must have an entry durable before it is acknowledged.
+    /// Number of bookies that must store an entry durably before it is acknowledged.
     pub ack_quorum: u32,
-    /// Largest message taken, announced to clients, which cut larger ones into chunks.
+    /// Maximum message size. The broker announces it to clients, which can split larger messages into chunks.
     pub max_message_bytes: usize,
-    /// Messages received and not yet durable, over all connections. At this limit publishing connections wait.
+    /// Maximum total size of messages that were received but are not yet durable, across all connections. At
+    /// this limit, publishing connections are paused.
     pub publish_buffer_bytes: usize,
-    /// The newest entries of all topics, kept for consumers that keep up (and 64 KiB of each topic on top).
+    /// Size of the cache that holds the newest entries of all topics for tailing consumers. Each topic may
+    /// use 64 KiB in addition.
     pub tail_cache_bytes: usize,
-    /// What all subscriptions have read ahead from bookies. Beyond it each reads in small steps.
+    /// Maximum total size of the entries that subscriptions have read ahead from bookies. Above this limit,
+    /// each subscription reads in small batches.
     pub read_ahead_bytes: usize,
-    /// A PING goes out this often; a peer silent for two of these is gone.
+    /// Interval between PINGs. A peer that sends nothing for two intervals is disconnected.
     pub keep_alive: Duration,
-    /// How long a connection in the way of a newcomer has to answer a PING.
+    /// Timeout for the PING that checks whether an existing connection is still alive when its producer or
+    /// consumer blocks a new one.
     pub liveness_check: Duration,
-    /// A topic that does not exist is created on first use.
+    /// Whether a topic that does not exist is created on first use.
     pub auto_create_topics: bool,
-    /// A durable subscription that does not exist is created on first use.
+    /// Whether a durable subscription that does not exist is created on first use.
     pub auto_create_subscriptions: bool,
-    /// Bundles of a namespace that is created without saying how many.
+    /// Default number of bundles for a namespace that is created without a bundle count.
     pub default_bundles: u32,
-    /// Most partitions a partitioned topic may have: each is a topic with ledgers of its own.
+    /// Maximum number of partitions of a partitioned topic. Each partition is a topic with its own ledgers.
     pub max_partitions: u32,
-    /// A topic without producers and consumers leaves memory after about this time; `None`: never.
+    /// Approximate time after which a topic without producers and consumers is unloaded. `None` keeps idle
+    /// topics loaded.
     pub idle_topics: Option<Duration>,
-    /// Connections served at a time; further ones are closed at once. By default as many as there is memory for; the process's
-    /// limit of open files ends them earlier where that is low.
+    /// Maximum number of concurrent connections. Further connections are closed immediately. The default is
+    /// derived from the available memory. A low open-file limit of the process can cap connections earlier.
     pub max_connections: usize,
-    /// A ledger is closed and the next one begun after this many entries …
+    /// Maximum number of entries in a ledger before the topic rolls over to a new ledger.
     pub ledger_entries_max: u64,
-    /// … or bytes …
+    /// Maximum size of a ledger before the topic rolls over to a new ledger.
     pub ledger_bytes_max: u64,
-    /// … or this time.
+    /// Maximum age of a ledger before the topic rolls over to a new ledger.
     pub ledger_age_max: Duration,
 }
 
@@ -160,7 +172,7 @@ impl Default for BrokerConfig {
 }
 
 impl BrokerConfig {
-    /// The numbers of every topic's managed ledger.
+    /// Returns the quorums and rollover limits for the managed ledger of every topic.
     pub fn managed_ledgers(&self) -> MlConfig {
         MlConfig {
             quorums: Quorums { ensemble: self.ensemble, write: self.write_quorum, ack: self.ack_quorum },
@@ -171,7 +183,7 @@ impl BrokerConfig {
         }
     }
 
-    /// The host to put into the URLs that clients get.
+    /// Returns the host for the URLs that are advertised to clients.
     pub fn advertised_host(&self) -> String {
         match &self.advertise {
             Some(host) => host.clone(),
@@ -183,8 +195,8 @@ impl BrokerConfig {
         }
     }
 
-    /// Clients on other machines (or outside a container) cannot dial a loopback address; they go on through the address
-    /// they came by.
+    /// Returns whether the advertised host is a loopback address. Clients on other machines or outside a
+    /// container cannot reach such an address, so they keep using the address that they first connected to.
     pub fn advertises_loopback(&self) -> bool {
         let host = self.advertised_host();
         let bare = host.trim_start_matches('[').trim_end_matches(']');
@@ -202,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_never_told_the_unspecified_address() {
+    fn the_unspecified_address_is_never_advertised() {
         assert_eq!(bound_to("0.0.0.0", None).advertised_host(), "127.0.0.1");
         assert_eq!(bound_to("0.0.0.0", Some("broker-1")).advertised_host(), "broker-1");
         assert_eq!(bound_to("::1", None).advertised_host(), "[::1]");

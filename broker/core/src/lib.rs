@@ -1,9 +1,11 @@
-//! Everything that a broker does for all protocols: records, ownership of bundles, balancing, access control and deletion.
+//! Implements the protocol-independent parts of a broker: metadata records, bundle ownership, load balancing,
+//! access control and deletion.
 //!
-//! The protocol crates and the admin API work on one [`service::BrokerService`]. This crate must never know one of them: it
-//! reaches a protocol only through [`protocol::Protocol`].
+//! The protocol crates and the admin API share one [`service::BrokerService`]. This crate must never depend
+//! on them: it reaches a protocol only through [`protocol::Protocol`].
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 pub mod access;
 pub mod balance;

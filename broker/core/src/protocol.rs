@@ -1,8 +1,8 @@
-//! The interface by which a wire protocol joins a broker.
+//! Defines the interface through which a wire protocol plugs into a broker.
 //!
-//! A protocol crate implements [`Protocol`], and the list of protocols in `magnetar-broker` names it. The broker then binds its
-//! ports, terminates TLS, limits its connections and includes its state in deletions. This module must never know a protocol's
-//! frames.
+//! A protocol crate implements [`Protocol`], and the list of protocols in `magnetar-broker` names it. The
+//! broker then binds the protocol's ports, terminates TLS, limits its connections and includes its state in
+//! deletions. This module must never depend on a protocol's frames.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,13 +24,14 @@ use crate::service::BrokerService;
 ///
 /// Every broker has every protocol, including those that have no port: another broker may have stored state for them.
 pub trait Protocol: Send + Sync {
-    /// A lowercase name that is unique among the protocols, such as `kafka`.
+    /// Returns a lowercase name that is unique among the protocols, such as `kafka`.
     fn name(&self) -> &'static str;
 
     /// Returns the ports to bind: at most one without TLS, followed by at most one with it.
     fn ports(&self, config: &BrokerConfig) -> Vec<Port>;
 
-    /// Runs once with the ports as they were bound, before the broker joins its cluster. Does not run if there are none.
+    /// Registers the protocol's bound ports. Runs once, before the broker joins its cluster, and only if the
+    /// protocol has ports.
     fn register<'a>(
         &'a self,
         _config: &'a BrokerConfig,
@@ -43,12 +44,14 @@ pub trait Protocol: Send + Sync {
     /// Returns the handler for the connections to the ports. Runs once, after [`Self::register`].
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler>;
 
-    /// Runs the protocol's background work, such as its coordinators, until `stop` is given. Does not run if there are no ports.
+    /// Runs the protocol's background work, such as its coordinators, until `stop` is signalled. Runs only if
+    /// the protocol has ports.
     fn run<'a>(&'a self, _service: &'a Arc<BrokerService>, _stop: &'a Signal) -> BoxFuture<'a, ()> {
         future::ready(()).boxed()
     }
 
-    /// Describes the protocol's clients, for the error that a client gets at the wrong port.
+    /// Returns the detector for this protocol's clients, which builds the error for a client that connects to
+    /// the wrong port.
     fn greeting(&self) -> &dyn Greeting;
 
     /// Returns the protocol's consumer groups, if it stores them apart from the subscriptions of topics.
@@ -60,7 +63,7 @@ pub trait Protocol: Send + Sync {
 /// A port that a protocol listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Port {
-    /// In a request to bind, 0 means any free port.
+    /// The port number. In a request to bind, 0 selects any free port.
     pub number: u16,
     pub transport: Transport,
 }
@@ -78,9 +81,9 @@ pub enum Transport {
 pub struct Registration {
     /// Entries for the `protocols` field of the broker's record, which the other brokers read.
     pub announced: BTreeMap<String, String>,
-    /// The `host:port` that clients are told to connect to without TLS.
+    /// The `host:port` that is advertised to clients for connections without TLS.
     pub address: Option<String>,
-    /// The `host:port` that clients are told to connect to with TLS.
+    /// The `host:port` that is advertised to clients for connections with TLS.
     pub tls_address: Option<String>,
 }
 
@@ -91,18 +94,20 @@ pub trait ConnectionHandler: Send + Sync {
     -> BoxFuture<'static, ()>;
 }
 
-/// Recognizes a protocol's clients by their first bytes, and tells one that connected to the wrong port where to go.
+/// Recognizes a protocol's clients by their first bytes, and builds the error that directs a client at the
+/// wrong port to the right one.
 pub trait Greeting: Send + Sync {
     /// Returns whether a connection that starts with these bytes, ten at most, comes from a client of this protocol.
     fn matches(&self, first_bytes: &[u8]) -> bool;
 
-    /// Completes the sentence "this port is for …".
+    /// Returns a description of the protocol's clients that completes the sentence "this port is for …".
     fn clients(&self, is_tls: bool) -> &'static str;
 
     /// Returns a sentence that names the right port. It must not name the host, because the client is not authenticated.
     fn right_port(&self, broker: &Owner) -> String;
 
-    /// Encodes an error that such a client can show. The result is empty if the protocol has no such frame.
+    /// Encodes an error frame that this protocol's clients can display. The result is empty if the protocol
+    /// has no such frame.
     fn encode_error(&self, reason: String) -> Vec<u8>;
 }
 
@@ -113,9 +118,11 @@ pub fn port_of(url: &str) -> &str {
 
 /// Consumer groups that a protocol stores itself. Deletions, the admin API and the metrics reach them through this trait.
 pub trait Groups: Send + Sync {
-    /// Durably deletes, in the whole cluster, the groups and offsets that belong to a deleted namespace or topic.
+    /// Durably deletes, in the whole cluster, the groups and offsets that belong to a deleted namespace or
+    /// topic.
     ///
-    /// The caller has marked it as deleted, so that clients cannot store anything new. Idempotent.
+    /// The caller has already marked the namespace or topic as deleted, so clients cannot store anything new.
+    /// The call is idempotent.
     fn forget<'a>(
         &'a self,
         service: &'a Arc<BrokerService>,
@@ -136,7 +143,8 @@ pub trait Groups: Send + Sync {
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>>;
 
-    /// Counts, in the whole cluster, the groups and members that count against the limits of a whole topic.
+    /// Counts, across the cluster, the groups and members that count against a topic's subscription and
+    /// consumer limits. `topic` is a whole topic, not a partition.
     fn usage<'a>(
         &'a self,
         service: &'a Arc<BrokerService>,
@@ -150,7 +158,8 @@ pub trait Groups: Send + Sync {
         topics: Vec<String>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, ConsumerUsage>, GroupsError>>;
 
-    /// Returns the groups that this broker has in memory, without those whose coordinator does not answer within `timeout`.
+    /// Returns the groups that this broker has in memory. Groups whose coordinator does not respond within
+    /// `timeout` are omitted.
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>>;
 }
 

@@ -1,4 +1,5 @@
-//! The audit log: one line for each change, with who asked for it from where, and what differs before and after.
+//! Writes the audit log: one line for each change, with the caller, its address, and the values before and
+//! after the change.
 
 use std::collections::BTreeSet;
 
@@ -9,23 +10,27 @@ use serde_json::{Map, Value, json};
 use super::Caller;
 use crate::namespace::Written;
 
-/// Texts below a property with one of these in its name are not logged.
+/// Name fragments of sensitive properties. Strings nested under a property whose name contains one of these
+/// are redacted.
 const SECRETS: [&str; 7] =
     ["authenticationparameters", "credential", "key", "password", "properties", "secret", "token"];
-/// Their properties are the names of roles and topics, and all of it is to be seen.
-const OPEN: &str = magnetar_broker_topic::policies::GRANTS;
-/// Of each side; a record may have a megabyte.
+/// The property that holds grants. It is never redacted, because its keys are role and topic names that could
+/// match `SECRETS`.
+const UNREDACTED_PROPERTY: &str = magnetar_broker_topic::policies::GRANTS;
+/// Maximum logged size of the `before` field and of the `after` field. A record can be as large as a
+/// megabyte.
 const SIDE_BYTES_MAX: usize = 16 << 10;
 
-/// Writes the line. `outcome` is a status of HTTP, or a word.
+/// Writes one audit log line. `outcome` is an HTTP status code or a single word.
 pub fn log(caller: &Caller, from: &str, call: &str, outcome: &str, written: &[Written]) {
     let (role, proxy) = (caller.principal(), caller.proxy());
-    let [before, after] = sides(written);
+    let [before, after] = before_and_after(written);
     tracing::info!(target: AUDIT, role, proxy, from, call, %outcome, %before, %after);
 }
 
-/// As JSON, by the keys of the records.
-fn sides(written: &[Written]) -> [String; 2] {
+/// Returns the changed values before and after the writes, as two JSON objects keyed by metadata key, with
+/// secrets redacted.
+fn before_and_after(written: &[Written]) -> [String; 2] {
     let json = |bytes: &Option<Bytes>| {
         bytes.as_ref().and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default()
     };
@@ -39,9 +44,10 @@ fn sides(written: &[Written]) -> [String; 2] {
         side.values_mut().for_each(|record| hide_secrets(record, false));
         let mut text = json!(side).to_string();
         if text.len() > SIDE_BYTES_MAX {
-            // Padding must not push grants out of the line.
+            // Only the grants are kept, so that a caller cannot hide a change of grants by padding the
+            // record.
             for record in side.values_mut().filter_map(Value::as_object_mut) {
-                record.retain(|name, _| name == OPEN);
+                record.retain(|name, _| name == UNREDACTED_PROPERTY);
                 record.insert("…".into(), "…".into());
             }
             text = json!(side).to_string();
@@ -65,13 +71,15 @@ fn drop_equal(before: &mut Map<String, Value>, after: &mut Map<String, Value>) {
 
 fn hide_secrets(value: &mut Value, is_secret: bool) {
     match value {
-        // A URL may hold a login.
+        // A URL can contain a user name and password.
         Value::String(text) if is_secret || (text.contains("://") && text.contains('@')) => {
             *text = "…".into()
         }
         Value::Array(items) => items.iter_mut().for_each(|item| hide_secrets(item, is_secret)),
         Value::Object(properties) => {
-            for (name, value) in properties.iter_mut().filter(|(name, _)| is_secret || *name != OPEN) {
+            for (name, value) in
+                properties.iter_mut().filter(|(name, _)| is_secret || *name != UNREDACTED_PROPERTY)
+            {
                 let name = name.to_ascii_lowercase();
                 hide_secrets(value, is_secret || SECRETS.iter().any(|part| name.contains(part)));
             }

@@ -1,7 +1,7 @@
-//! Authentication and authorization: who is calling, and whether the caller has a [`Permission`]. The default is to refuse.
+//! Authenticates callers and checks whether they have a [`Permission`]. Access is denied by default.
 //!
-//! Protocol handlers use this module through a session, which also repeats the checks while a connection is open. This module must
-//! never know commands or paths.
+//! Protocol handlers use this module through a session, which also repeats the checks while a connection is
+//! open. This module must never depend on protocol commands or HTTP paths.
 
 pub mod audit;
 mod permission;
@@ -12,31 +12,32 @@ use magnetar_common::net::Link;
 pub use self::permission::{Permission, Scope, Subscriptions};
 use crate::namespace::{PolicyCache, StoreError};
 
-/// An admitted peer. Without authentication its role is empty.
+/// An authenticated client. Its role is empty if authentication is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
     role: String,
-    /// Whom a proxy, or another broker, acts for.
+    /// The original principal: the role on whose behalf a proxy or another broker acts.
     original: Option<String>,
 }
 
 impl Caller {
-    /// Whose wish it is, if that is known.
+    /// Returns the role that the request is made for: the original principal if there is one, otherwise the
+    /// caller's own role. Returns `None` if authentication is disabled.
     pub fn principal(&self) -> Option<&str> {
         Some(self.original.as_deref().unwrap_or(&self.role)).filter(|role| !role.is_empty())
     }
 
-    /// Who passed it on.
+    /// Returns the role of the proxy or broker that forwarded the request, if it was forwarded.
     pub fn proxy(&self) -> Option<&str> {
         self.original.as_ref().map(|_| self.role.as_str())
     }
 }
 
-/// What a peer says of itself.
+/// The credentials that a client presents, before they are verified.
 #[derive(Clone, Debug)]
 pub struct Login {
     pub credentials: Credentials,
-    /// The role that it claims to act for.
+    /// The original principal: the role on whose behalf the client claims to act.
     pub original: Option<String>,
 }
 
@@ -44,12 +45,12 @@ pub struct Login {
 pub enum Denied {
     #[error("role {role:?} may not {permission}")]
     Forbidden { role: String, permission: Box<Permission> },
-    /// The grants cannot be read: neither yes nor no.
+    /// The grants could not be read, so the request is neither allowed nor forbidden.
     #[error(transparent)]
     Unknown(#[from] StoreError),
 }
 
-/// See the module.
+/// The broker's authenticator and permission checker.
 pub struct Access {
     authenticator: Option<Authenticator>,
     tls_required: bool,
@@ -65,12 +66,13 @@ impl Access {
         Self { authenticator, tls_required, policies }
     }
 
-    /// False: everyone may do everything.
+    /// Returns whether authentication is enabled. If it is not, every client has all permissions.
     pub fn is_on(&self) -> bool {
         self.authenticator.is_some()
     }
 
-    /// Who the peer is, and until when (milliseconds since 1970). Marks the link as admitted. Cancel-safe.
+    /// Authenticates a client and marks its link as admitted. Returns the caller and the expiry time of its
+    /// credentials, in ms since the Unix epoch. Cancel-safe.
     pub async fn admit(&self, login: &Login, link: &Link) -> Result<(Caller, Option<u64>), Rejected> {
         if self.tls_required && !link.is_encrypted {
             return Err(Rejected::Invalid("this broker requires TLS; use pulsar+ssl:// or https://"));
@@ -83,11 +85,12 @@ impl Access {
         Ok((caller, expires_ms))
     }
 
-    /// Behind a proxy both roles need the permission. Cancel-safe.
+    /// Checks that the caller has the permission. For a proxied request, both the proxy's role and the
+    /// original principal need it. Cancel-safe.
     pub async fn check(&self, caller: &Caller, permission: &Permission) -> Result<(), Denied> {
         let Some(authenticator) = &self.authenticator else { return Ok(()) };
         for role in caller.original.iter().chain([&caller.role]) {
-            if !permission.is_of(role, authenticator.roles(), &self.policies).await? {
+            if !permission.is_granted_to(role, authenticator.roles(), &self.policies).await? {
                 return Err(Denied::Forbidden { role: role.clone(), permission: permission.clone().into() });
             }
         }
@@ -95,14 +98,15 @@ impl Access {
     }
 }
 
-/// A superuser may act for others as well, as brokers do when they pass a call on: it gains nothing by that.
+/// Checks that a proxy names an original principal, and that no other role does. A superuser may also name
+/// one, as brokers do when they forward a request, because that gains it no permissions.
 fn check_proxy(caller: &Caller, roles: &Roles) -> Result<(), Rejected> {
     let is_proxy = roles.proxies.contains(&caller.role);
     match &caller.original {
         None if is_proxy => Err(Rejected::Invalid("a proxy must name its original principal")),
         None => Ok(()),
         Some(_) if !is_proxy && !roles.superusers.contains(&caller.role) => {
-            Err(Rejected::Invalid("only a proxy may name an original principal"))
+            Err(Rejected::Invalid("only a proxy role or a superuser may name an original principal"))
         }
         Some(original) if roles.proxies.contains(original) => {
             Err(Rejected::Invalid("the original principal must not be a proxy"))

@@ -1,4 +1,5 @@
-//! What a caller can ask for, and who has it. The rules are those of Pulsar's own authorization provider.
+//! Defines the permissions and decides which roles have them. The rules match Pulsar's default authorization
+//! provider.
 
 use std::fmt;
 
@@ -9,14 +10,15 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use crate::namespace::{PolicyCache, StoreError};
 
-/// Superusers have all of them, a tenant's administrators all within the tenant.
+/// A permission that a request needs. Superusers have all permissions, and a tenant's administrators have all
+/// permissions within that tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Permission {
     Superuser,
     Metrics,
-    /// Of this tenant.
+    /// Permission to administer the named tenant.
     Administer(String),
-    /// To see that it is there, and its figures: for producers and consumers.
+    /// Permission to look up a topic and read its statistics. Roles that may produce or consume have it.
     Lookup(Scope),
     Produce(Scope),
     Consume(Scope, Subscriptions),
@@ -24,12 +26,12 @@ pub enum Permission {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Every topic in it.
+    /// All topics in the namespace.
     Namespace(NamespaceName),
     Topic(TopicName),
 }
 
-/// The subscriptions that are used or changed.
+/// The subscriptions that a request uses or changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subscriptions {
     None,
@@ -50,7 +52,7 @@ impl Permission {
         }
     }
 
-    pub(super) async fn is_of(
+    pub(super) async fn is_granted_to(
         &self,
         role: &String,
         roles: &Roles,
@@ -75,7 +77,8 @@ impl Permission {
         let grants = policies.grants(namespace).await?;
         let may_subscribe = match subscriptions {
             Subscriptions::None => true,
-            // Deleting the cursor of compaction deletes what was compacted.
+            // Internal cursors are excluded, because deleting the compaction cursor deletes the compacted
+            // data.
             Subscriptions::Named(name) => {
                 !is_internal_cursor(name) && grants.allow_subscription(role, Some(name))
             }
@@ -86,14 +89,17 @@ impl Permission {
     }
 }
 
-/// Completes "role R may not".
+/// Formats the permission so that it completes the sentence "role R may not …".
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Superuser => return write!(f, "do this; it is for superusers"),
-            Self::Metrics => return write!(f, "read metrics; name it in --metrics-roles"),
+            Self::Superuser => return write!(f, "perform this operation; it requires a superuser role"),
+            Self::Metrics => return write!(f, "read metrics; add the role to --metrics-roles"),
             Self::Administer(tenant) => {
-                return write!(f, "administer tenant {tenant}; a superuser can add it to its admin roles");
+                return write!(
+                    f,
+                    "administer tenant {tenant}; a superuser can add the role to the tenant's admin roles"
+                );
             }
             Self::Lookup(scope) => write!(f, "use {scope}"),
             Self::Produce(scope) => write!(f, "produce to {scope}"),
@@ -103,7 +109,7 @@ impl fmt::Display for Permission {
             }
             Self::Consume(scope, Subscriptions::All) => write!(f, "use all subscriptions of {scope}"),
         }?;
-        write!(f, "; an administrator of the tenant can grant it")
+        write!(f, "; an administrator of the tenant can grant this permission")
     }
 }
 

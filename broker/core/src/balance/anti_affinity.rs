@@ -1,26 +1,29 @@
-//! Spreads the namespaces of a group over brokers and failure domains.
+//! Spreads the namespaces of an anti-affinity group across brokers and failure domains.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-/// Brokers that are likely to fail together, by name (`host:port`).
+/// A set of brokers that are likely to fail together. Brokers are identified by `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailureDomain {
     pub brokers: BTreeSet<String>,
 }
 
-/// Which of the `candidates` serve the fewest other namespaces of the group, in the domains that do; those of them that serve
-/// the same namespace, if there are any, or it would be everywhere. `served`: each broker with another namespace of the group;
-/// `same`: those with this one.
+/// Returns the `candidates` that best separate a namespace from the rest of its anti-affinity group.
+///
+/// Candidates are ranked by the number of the group's other namespaces in their failure domain, and then on
+/// the broker itself. Among the best, brokers that already serve this namespace are preferred, because
+/// otherwise it would spread to every broker. `served` holds a (broker, namespace) pair for each other
+/// namespace of the group. `same` holds the brokers that serve this namespace.
 pub fn apart(
     candidates: &[String],
     same: &HashSet<String>,
     served: &BTreeSet<(String, String)>,
     domains: &BTreeMap<String, FailureDomain>,
 ) -> HashSet<String> {
-    // A broker that is in no domain is one by itself.
+    // A broker outside all failure domains counts as a domain of its own.
     let domain_of = |broker: &str| {
         let named = domains.iter().find(|(_, domain)| domain.brokers.contains(broker));
         named.map_or_else(|| format!("/{broker}"), |(name, _)| name.clone())
@@ -65,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_goes_where_none_of_its_group_is() {
+    fn a_namespace_avoids_brokers_that_serve_its_group() {
         assert_eq!(apart_of(&[], &[]), ["a", "b", "c", "d"]);
         assert_eq!(apart_of(&[("a", "x"), ("b", "y")], &[]), ["c", "d"]);
         assert_eq!(
@@ -81,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_neighbours_of_a_broker_that_serves_one_are_avoided_too() {
+    fn a_namespace_avoids_failure_domains_that_serve_its_group() {
         let domains: &[(&str, &[&str])] = &[("left", &["a", "b"]), ("right", &["c", "d"])];
         assert_eq!(apart_of(&[("a", "x")], domains), ["c", "d"]);
         assert_eq!(apart_of(&[("a", "x"), ("c", "y")], domains), ["b", "d"]);

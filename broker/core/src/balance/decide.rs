@@ -1,8 +1,10 @@
-//! Which bundles move from busy brokers to idle ones, and which are split: the leader's decision, a step at a time.
+//! Decides, one round at a time, which bundles the leader moves from overloaded to underloaded brokers and
+//! which bundles it splits.
 //!
-//! Reports and time in, actions out. A bundle on the move stops for a moment, so a decision must be worth it: a broker must be
-//! busy for several rounds, a move must make the busier of the two brokers clearly less busy, a bundle that has just moved
-//! rests, and there is a cap on actions a minute.
+//! The input is load reports and the time, and the output is actions. Moving a bundle briefly interrupts its
+//! topics, so moves are restricted: a broker must be overloaded for several rounds, a move must clearly
+//! reduce the load of the busier of the two brokers, a moved bundle has a cooldown, and the number of actions
+//! per minute is capped.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -10,29 +12,31 @@ use std::time::Duration;
 use super::load::bundle_load;
 use super::record::{BrokerRecord, BundleStats};
 
-/// When the leader acts.
+/// The thresholds at which the leader moves and splits bundles.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limits {
-    /// A broker is busy above this multiple of the mean load …
+    /// The multiple of the mean load above which a broker is overloaded. `busy_excess` must be exceeded too.
     pub busy_ratio: f64,
-    /// … if it is also above the mean by this much load: ten unused bundles are not worth a move.
+    /// Minimum amount by which an overloaded broker's load exceeds the mean. It prevents moves when the loads
+    /// are small, such as a few unused bundles.
     pub busy_excess: f64,
-    /// For this many rounds in a row.
+    /// Number of consecutive rounds for which a broker must be overloaded before bundles are moved off it.
     pub busy_rounds: u32,
-    /// A move must bring the busier broker of the two down by this share of its excess over the other, or of its largest bundle
-    /// if that is less: of many equal bundles none makes much of a difference.
+    /// Minimum load reduction that a move must achieve on the busier of the two brokers. It is a fraction of
+    /// the difference between their loads, or of the source's largest bundle if that is smaller. The second
+    /// case allows moves when a broker has many equally small bundles.
     pub gain_min: f64,
-    /// Moves and splits in any minute.
+    /// Maximum number of moves and splits in any minute.
     pub actions_per_minute: usize,
-    /// A bundle that has moved, or come out of a split, rests this long.
+    /// Cooldown after a bundle is moved or split, during which it is not moved or split again.
     pub rest: Duration,
-    /// A bundle is split above this load …
+    /// The load above which a bundle is split.
     pub split_load: f64,
-    /// … or this many topics in memory …
+    /// Number of loaded topics above which a bundle is split.
     pub split_topics: u64,
-    /// … or this many producers and consumers.
+    /// Number of producers and consumers above which a bundle is split.
     pub split_sessions: u64,
-    /// A broker with this many bundles splits none.
+    /// Number of bundles on a broker at which its bundles stop being split.
     pub bundles_max: usize,
 }
 
@@ -53,21 +57,21 @@ impl Default for Limits {
     }
 }
 
-/// What is to be done, by the bundle's owner.
+/// A balancing action, which the bundle's current owner executes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Move { bundle: String, from: String, to: String },
     Split { bundle: String, owner: String },
 }
 
-/// The bundles of every broker by name, with their load.
+/// A snapshot of the cluster's load: the statistics of each bundle, by broker id and bundle name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct View {
     pub brokers: BTreeMap<String, BTreeMap<String, BundleStats>>,
 }
 
 impl View {
-    /// What the brokers reported last.
+    /// Builds a view from the brokers' latest load reports.
     pub fn of<'a>(records: impl IntoIterator<Item = &'a BrokerRecord>) -> Self {
         let bundles = |record: &BrokerRecord| {
             let stats = |name: &String| record.last_stats.get(name).cloned().unwrap_or_default();
@@ -78,15 +82,15 @@ impl View {
     }
 }
 
-/// Remembers what it decided lately.
+/// The load balancer. It tracks its recent decisions to enforce cooldowns and the action rate limit.
 #[derive(Debug, Default)]
 pub struct Balancer {
     limits: Limits,
-    /// When actions were decided on, in the last minute.
+    /// The times of the actions that were decided in the last minute.
     actions: VecDeque<Duration>,
-    /// Bundles at rest.
-    resting: HashMap<String, Duration>,
-    /// Rounds in a row in which a broker was busy.
+    /// The bundles in cooldown, each with the time of its last move or split.
+    cooling_down: HashMap<String, Duration>,
+    /// Number of consecutive rounds in which each broker was overloaded.
     busy: BTreeMap<String, u32>,
 }
 
@@ -97,36 +101,37 @@ impl Balancer {
         Balancer { limits, ..Balancer::default() }
     }
 
-    /// One round. `may` tells whether a bundle may be served by a broker.
+    /// Runs one balancing round and returns the actions to execute. `may(bundle, broker)` returns whether the
+    /// broker is allowed to serve the bundle.
     pub fn decide(&mut self, now: Duration, view: &View, may: impl Fn(&str, &str) -> bool) -> Vec<Action> {
         self.actions.retain(|at| now.saturating_sub(*at) < MINUTE);
-        self.resting.retain(|_, at| now.saturating_sub(*at) < self.limits.rest);
+        self.cooling_down.retain(|_, at| now.saturating_sub(*at) < self.limits.rest);
         let mut actions = self.splits(now, view);
         let mut loads = Loads::of(view);
         let mean = loads.mean();
         let line = (mean * self.limits.busy_ratio).max(mean + self.limits.busy_excess);
-        self.note_busy(&loads, line);
-        while self.has_room() {
+        self.count_busy_rounds(&loads, line);
+        while self.is_below_action_limit() {
             let Some(action) = self.best_move(&loads, view, line, mean, &may) else { break };
             if let Action::Move { bundle, from, to } = &action {
                 loads.shift(view, bundle, from, to);
-                self.acted(now, bundle);
+                self.record_action(now, bundle);
             }
             actions.push(action);
         }
         actions
     }
 
-    fn has_room(&self) -> bool {
+    fn is_below_action_limit(&self) -> bool {
         self.actions.len() < self.limits.actions_per_minute
     }
 
-    fn acted(&mut self, now: Duration, bundle: &str) {
+    fn record_action(&mut self, now: Duration, bundle: &str) {
         self.actions.push_back(now);
-        self.resting.insert(bundle.to_owned(), now);
+        self.cooling_down.insert(bundle.to_owned(), now);
     }
 
-    fn note_busy(&mut self, loads: &Loads, line: f64) {
+    fn count_busy_rounds(&mut self, loads: &Loads, line: f64) {
         self.busy.retain(|broker, _| loads.0.contains_key(broker));
         for (broker, load) in &loads.0 {
             let rounds = self.busy.entry(broker.clone()).or_default();
@@ -134,7 +139,9 @@ impl Balancer {
         }
     }
 
-    /// The busiest broker that has been busy for long enough gives the bundle with which the least busy one gains most.
+    /// Returns the next move, if one is worthwhile. It prefers the busiest broker that has been overloaded
+    /// for long enough as the source and the least loaded broker as the destination, and picks the bundle
+    /// that evens out their loads best.
     fn best_move(
         &self,
         loads: &Loads,
@@ -155,12 +162,12 @@ impl Balancer {
             let largest = view.brokers[from].values().map(bundle_load).fold(0.0, f64::max);
             for to in &to {
                 let (busy, idle) = (loads.0[from], loads.0[*to]);
-                // The best bundle is the one that makes them equal.
+                // The best bundle is the one whose move makes the two brokers' loads equal.
                 let worth = |load: f64| (load).min(busy - idle - load) / (busy - idle).min(largest);
                 let best = view.brokers[from]
                     .iter()
-                    .filter(|(bundle, _)| !self.resting.contains_key(*bundle) && may(bundle, to))
-                    .filter(|(bundle, _)| !loads.gone(from, bundle))
+                    .filter(|(bundle, _)| !self.cooling_down.contains_key(*bundle) && may(bundle, to))
+                    .filter(|(bundle, _)| !loads.was_moved(from, bundle))
                     .map(|(bundle, stats)| (worth(bundle_load(stats)), bundle))
                     .filter(|(worth, _)| *worth >= self.limits.gain_min)
                     .max_by(|a, b| a.0.total_cmp(&b.0).then_with(|| b.1.cmp(a.1)));
@@ -176,11 +183,11 @@ impl Balancer {
         None
     }
 
-    /// One a round: what comes of it shows in the next reports.
+    /// Returns at most one split per round, because its effect shows only in the next load reports.
     fn splits(&mut self, now: Duration, view: &View) -> Vec<Action> {
         let limits = self.limits;
         let too_big = |stats: &BundleStats| {
-            // A single topic cannot be split.
+            // A bundle with a single topic cannot be split.
             stats.topics >= 2
                 && (bundle_load(stats) > limits.split_load
                     || stats.topics > limits.split_topics
@@ -189,16 +196,19 @@ impl Balancer {
         let candidates = view.brokers.iter().filter(|(_, bundles)| bundles.len() < limits.bundles_max);
         let biggest = candidates
             .flat_map(|(owner, bundles)| bundles.iter().map(move |(bundle, stats)| (owner, bundle, stats)))
-            .filter(|(_, bundle, stats)| too_big(stats) && !self.resting.contains_key(*bundle))
+            .filter(|(_, bundle, stats)| too_big(stats) && !self.cooling_down.contains_key(*bundle))
             .max_by(|a, b| bundle_load(a.2).total_cmp(&bundle_load(b.2)));
-        let Some((owner, bundle, _)) = biggest.filter(|_| self.has_room()) else { return Vec::new() };
+        let Some((owner, bundle, _)) = biggest.filter(|_| self.is_below_action_limit()) else {
+            return Vec::new();
+        };
         let action = Action::Split { bundle: bundle.clone(), owner: owner.clone() };
-        self.acted(now, &bundle.clone());
+        self.record_action(now, &bundle.clone());
         vec![action]
     }
 }
 
-/// Load by broker, as it will be after the moves decided on.
+/// The projected load of each broker after the moves decided so far, and those moves as (source broker,
+/// bundle) pairs.
 struct Loads(BTreeMap<String, f64>, Vec<(String, String)>);
 
 impl Loads {
@@ -211,7 +221,7 @@ impl Loads {
         self.0.values().sum::<f64>() / self.0.len().max(1) as f64
     }
 
-    fn gone(&self, from: &str, bundle: &str) -> bool {
+    fn was_moved(&self, from: &str, bundle: &str) -> bool {
         self.1.iter().any(|(broker, moved)| broker == from && moved == bundle)
     }
 

@@ -1,4 +1,4 @@
-//! What holds of every decision, whatever the brokers report.
+//! Tests the properties that hold for every balancing decision, whatever the brokers report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,16 +34,16 @@ fn sum(view: &View, broker: &str) -> f64 {
     view.brokers[broker].values().map(bundle_load).sum()
 }
 
-/// What the brokers report after they have obeyed.
-fn obey(view: &mut View, action: &Action) {
+/// Applies an action to the view, as the brokers' next reports would show it.
+fn apply_action(view: &mut View, action: &Action) {
     match action {
         Action::Move { bundle, from, to } => {
             let stats = view.brokers.get_mut(from).and_then(|bundles| bundles.remove(bundle));
-            let stats = stats.expect("a bundle moves away from the broker that has it");
-            view.brokers.get_mut(to).expect("a broker that exists").insert(bundle.clone(), stats);
+            let stats = stats.expect("the source broker owns the bundle");
+            view.brokers.get_mut(to).expect("the destination broker exists").insert(bundle.clone(), stats);
         }
         Action::Split { bundle, owner } => {
-            let bundles = view.brokers.get_mut(owner).expect("a broker that exists");
+            let bundles = view.brokers.get_mut(owner).expect("the owner exists");
             let whole = bundles.remove(bundle).expect("the owner has the bundle");
             let half = BundleStats {
                 msg_rate_in: whole.msg_rate_in / 2.0,
@@ -63,7 +63,7 @@ fn views() -> impl Strategy<Value = View> {
     prop::collection::vec(broker, 1..6).prop_map(|brokers| {
         let mut view = view(&vec![[].as_slice(); brokers.len()]);
         for (index, bundles) in brokers.into_iter().enumerate() {
-            let into = view.brokers.get_mut(&format!("b{index}")).expect("made above");
+            let into = view.brokers.get_mut(&format!("b{index}")).expect("the broker was inserted above");
             for (number, (rate, topics, producers)) in bundles.into_iter().enumerate() {
                 let stats = BundleStats {
                     msg_rate_in: rate,
@@ -97,25 +97,25 @@ proptest! {
                 if let Action::Move { bundle, from, to } = action {
                     let (busy, idle) = (sum(&view, from), sum(&view, to));
                     let load = bundle_load(&view.brokers[from][bundle]);
-                    prop_assert!(from != to && (busy - load).max(idle + load) < busy, "{action:?} makes nothing better");
+                    prop_assert!(from != to && (busy - load).max(idle + load) < busy, "{action:?} does not improve the balance");
                     let before = moved.insert(bundle.clone(), now);
                     prop_assert!(before.is_none_or(|at| now - at >= limits.rest), "{bundle} moved again too soon");
                 }
-                obey(&mut view, action);
+                apply_action(&mut view, action);
             }
             let last_minute = acted.iter().filter(|at| now - **at < Duration::from_secs(60)).count();
             prop_assert!(last_minute <= limits.actions_per_minute, "{last_minute} actions in a minute");
-            // Longer than any bundle rests.
+            // Twenty rounds are longer than a bundle's cooldown.
             if quiet > 20 {
                 break;
             }
             now += ROUND;
         }
-        prop_assert!(quiet > 20, "never at rest");
+        prop_assert!(quiet > 20, "the balancer never converged");
     }
 
     #[test]
-    fn a_bundle_only_goes_where_it_may(view in views(), allowed in 0..6_usize) {
+    fn a_bundle_moves_only_to_an_allowed_broker(view in views(), allowed in 0..6_usize) {
         let mut balancer = Balancer::new(Limits { busy_rounds: 0, ..Limits::default() });
         let allowed = format!("b{allowed}");
         for action in balancer.decide(Duration::ZERO, &view, |_, broker| broker == allowed) {
@@ -134,10 +134,10 @@ fn rounds(balancer: &mut Balancer, view: &View, from: u32, count: u32) -> Vec<Ac
 fn a_broker_that_joins_gets_its_share() {
     let mut view = view(&[&[9_000.0, 9_000.0, 9_000.0, 9_000.0], &[]]);
     let mut balancer = Balancer::default();
-    assert_eq!(rounds(&mut balancer, &view, 0, 2), [], "it may be a spike");
+    assert_eq!(rounds(&mut balancer, &view, 0, 2), [], "a short load spike must not move bundles");
     let actions = rounds(&mut balancer, &view, 2, 1);
     assert_eq!(actions.len(), 2, "{actions:?}");
-    actions.iter().for_each(|action| obey(&mut view, action));
+    actions.iter().for_each(|action| apply_action(&mut view, action));
     assert_eq!(sum(&view, "b0"), sum(&view, "b1"));
     assert_eq!(rounds(&mut balancer, &view, 3, 100), []);
 }
@@ -155,13 +155,13 @@ fn a_load_that_swings_moves_nothing() {
 #[test]
 fn one_hot_bundle_of_several_topics_is_split_and_then_shared() {
     let mut view = view(&[&[100_000.0], &[]]);
-    for bundle in view.brokers.get_mut("b0").expect("made above").values_mut() {
+    for bundle in view.brokers.get_mut("b0").expect("the view has broker b0").values_mut() {
         bundle.topics = 50;
     }
     let mut balancer = Balancer::default();
     let first = rounds(&mut balancer, &view, 0, 1);
     assert_eq!(first, [Action::Split { bundle: "t/n/1".into(), owner: "b0".into() }]);
-    obey(&mut view, &first[0]);
+    apply_action(&mut view, &first[0]);
     let later = rounds(&mut balancer, &view, 1, 5);
     assert!(later.iter().any(|action| matches!(action, Action::Move { to, .. } if to == "b1")), "{later:?}");
 }
@@ -170,9 +170,9 @@ fn one_hot_bundle_of_several_topics_is_split_and_then_shared() {
 fn a_broker_that_joins_gets_its_share_of_many_small_bundles() {
     let (mut view, mut balancer) = (view(&[&[3_000.0; 32], &[]]), Balancer::default());
     for round in 0..20 {
-        rounds(&mut balancer, &view, round, 1).iter().for_each(|action| obey(&mut view, action));
+        rounds(&mut balancer, &view, round, 1).iter().for_each(|action| apply_action(&mut view, action));
     }
-    // With 20 left the other one is exactly at the line above which it is busy.
+    // With 20 bundles left, the other broker is exactly at the overload threshold.
     assert!((12..=13).contains(&view.brokers["b1"].len()));
 }
 

@@ -1,4 +1,4 @@
-//! Isolation policies: which brokers may serve a namespace.
+//! Evaluates namespace isolation policies, which restrict the brokers that may serve a namespace.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +6,38 @@ use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Memory a compiled pattern may take: it comes from an operator, through REST.
+/// Maximum memory of a compiled pattern. Patterns are operator input from the REST API.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// One policy, in Pulsar's JSON. Patterns match whole names: of a namespace, or of a broker's host.
+/// A namespace isolation policy in Pulsar's JSON format. Each pattern must match a whole namespace name or a
+/// whole broker host name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IsolationPolicy {
     pub namespaces: Vec<String>,
     pub primary: Vec<String>,
-    /// Serve as well while too few primary brokers are there.
+    /// Patterns for the brokers that also serve the namespaces while too few primary brokers are available.
     pub secondary: Vec<String>,
     pub auto_failover_policy: AutoFailover,
     #[serde(flatten)]
     pub others: BTreeMap<String, Value>,
 }
 
-/// When secondary brokers serve.
+/// The rule for failing over to the secondary brokers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AutoFailover {
-    /// `min_available`
+    /// The failover policy's type. The only type is `min_available`.
     pub policy_type: String,
-    /// `min_limit`: primary brokers below which secondary ones serve too; 1 if it says nothing.
+    /// The failover parameters. Secondary brokers are used while fewer than `min_limit` primary brokers are
+    /// available. The default is 1.
     pub parameters: BTreeMap<String, String>,
 }
 
-/// The policies of a cluster by name.
+/// The isolation policies of a cluster, by name.
 pub type IsolationPolicies = BTreeMap<String, IsolationPolicy>;
 
-/// The policies with their patterns compiled.
+/// A cluster's isolation policies with their patterns compiled.
 #[derive(Debug, Default)]
 pub struct Isolation {
     policies: Vec<Compiled>,
@@ -49,9 +51,9 @@ struct Compiled {
     min_limit: usize,
 }
 
-/// A pattern is no regular expression.
+/// The error for a pattern that is not a valid regular expression or is too large.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no regular expression of reasonable size")]
+#[error("'{0}' is not a valid regular expression, or is too large")]
 pub struct InvalidPattern(String);
 
 impl Isolation {
@@ -71,15 +73,16 @@ impl Isolation {
         Ok(Self { policies: policies.values().map(one).collect::<Result<_, _>>()? })
     }
 
-    /// Whether one of these patterns names a broker (`host:port`).
+    /// Returns whether any of the patterns matches the host of `broker`, which is given as `host:port`.
     pub fn names(patterns: &[String], broker: &str) -> Result<bool, InvalidPattern> {
         let compiled: Vec<Regex> =
             patterns.iter().map(|pattern| compile(pattern)).collect::<Result<_, _>>()?;
         Ok(any(&compiled, host(broker)))
     }
 
-    /// Whether a broker (`host:port`) may serve a namespace, with these brokers there. A namespace that no policy names is
-    /// served by brokers that no policy names as primary ones; only without any of those by every broker.
+    /// Returns whether `broker` (`host:port`) may serve the namespace, given the available `brokers`. A
+    /// namespace that matches no policy is served by brokers that are not primary in any policy. If there are
+    /// no such brokers, any broker may serve it.
     pub fn may<'a>(
         &self,
         namespace: &str,
@@ -137,11 +140,15 @@ mod tests {
         assert_eq!(may("gold/a", &["g1:8080", "s1:8080", "x:8080"]), ["g1:8080", "s1:8080"]);
         assert_eq!(may("gold/a", &["x:8080"]), [""; 0]);
         assert_eq!(may("other/a", &["g1:8080", "s1:8080", "x:8080"]), ["s1:8080", "x:8080"]);
-        assert_eq!(may("other/a", &["g1:8080"]), ["g1:8080"], "better than not at all");
+        assert_eq!(
+            may("other/a", &["g1:8080"]),
+            ["g1:8080"],
+            "a reserved broker is used when no other is available"
+        );
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused() {
+    fn an_invalid_pattern_is_rejected() {
         let policies = IsolationPolicies::from([(
             "p".into(),
             IsolationPolicy { primary: vec!["(".into()], ..IsolationPolicy::default() },

@@ -1,33 +1,35 @@
-//! The load of a bundle as one number.
+//! Computes the load of a bundle as a single number.
 
 use serde::{Deserialize, Serialize};
 
 use super::record::BundleStats;
 
-/// What an unused bundle costs: so bundles without load spread too.
+/// The load of an unused bundle. It is above zero so that unused bundles are also spread across brokers.
 pub const BUNDLE_LOAD: f64 = 1.0;
-/// Messages a second, in and out, that count as much as an unused bundle.
-const MESSAGES: f64 = 1_000.0;
-/// Bytes a second.
-const BYTES: f64 = 1_048_576.0;
-/// Topics in memory.
-const TOPICS: f64 = 100.0;
+/// The message rate (in plus out, per second) that adds as much load as one unused bundle.
+const MESSAGE_RATE_UNIT: f64 = 1_000.0;
+/// The throughput (in plus out, in bytes per second) that adds as much load as one unused bundle.
+const BYTE_RATE_UNIT: f64 = 1_048_576.0;
+/// Number of loaded topics that add as much load as one unused bundle.
+const TOPIC_COUNT_UNIT: f64 = 100.0;
 
-/// The messages a second that make a bundle of this load, if it has nothing else. For loads that are no less than a bundle's.
+/// Returns the message rate per second at which a bundle with no other activity has this load. `load` must be
+/// at least [`BUNDLE_LOAD`].
 pub fn rate_of(load: f64) -> f64 {
-    (load - BUNDLE_LOAD) * MESSAGES
+    (load - BUNDLE_LOAD) * MESSAGE_RATE_UNIT
 }
 
-/// The load that an operator expects of a bundle, in Pulsar's JSON.
+/// The load that an operator expects a bundle to have, in Pulsar's JSON format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ResourceQuota {
     pub msg_rate_in: f64,
     pub msg_rate_out: f64,
-    /// Bytes a second.
+    /// The expected inbound throughput, in bytes per second.
     pub bandwidth_in: f64,
     pub bandwidth_out: f64,
-    /// Not counted here: topics take memory by their number.
+    /// The expected memory use. The load calculation ignores it, because it estimates memory from the number
+    /// of topics.
     pub memory: f64,
     pub dynamic: bool,
 }
@@ -49,11 +51,12 @@ impl ResourceQuota {
     }
 }
 
-/// Never below [`BUNDLE_LOAD`], and finite whatever a report says.
+/// Returns the load of a bundle. The result is at least [`BUNDLE_LOAD`], and is finite even if the report
+/// contains invalid numbers.
 pub fn bundle_load(stats: &BundleStats) -> f64 {
     let part = |value: f64, unit: f64| if value.is_finite() { value.max(0.0) / unit } else { 0.0 };
     BUNDLE_LOAD
-        + part(stats.msg_rate_in + stats.msg_rate_out, MESSAGES)
-        + part(stats.msg_throughput_in + stats.msg_throughput_out, BYTES)
-        + part(stats.topics as f64, TOPICS)
+        + part(stats.msg_rate_in + stats.msg_rate_out, MESSAGE_RATE_UNIT)
+        + part(stats.msg_throughput_in + stats.msg_throughput_out, BYTE_RATE_UNIT)
+        + part(stats.topics as f64, TOPIC_COUNT_UNIT)
 }

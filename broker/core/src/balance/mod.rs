@@ -1,7 +1,7 @@
-//! Which broker is to serve a bundle: pure decisions over what brokers report.
+//! Decides which broker should serve each bundle, based on the brokers' load reports.
 //!
-//! The ownership of bundles and the leader's task call it. It must never touch the metadata store, a clock or a socket:
-//! reports and time go in, decisions come out.
+//! Bundle ownership and the leader's balancing task call this module. It must never access the metadata
+//! store, a clock or a socket: it takes reports and the time as input and returns decisions.
 
 mod anti_affinity;
 mod decide;

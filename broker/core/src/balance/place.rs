@@ -1,4 +1,4 @@
-//! Chooses the broker for a bundle without an owner.
+//! Chooses a broker for a bundle that has no owner.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,16 +6,17 @@ use std::time::Duration;
 use super::load::BUNDLE_LOAD;
 use super::record::BrokerRecord;
 
-/// For this long an assignment counts although no report shows it: longer than a report takes.
-const RECENT: Duration = Duration::from_secs(15);
-/// Assignments remembered.
-const RECENT_MAX: usize = 100_000;
+/// How long an assignment counts towards a broker's load. It is longer than the delay until a load report
+/// includes the bundle.
+const ASSIGNMENT_TTL: Duration = Duration::from_secs(15);
+/// Maximum number of recent assignments that are tracked.
+const ASSIGNMENTS_MAX: usize = 100_000;
 
-/// A broker that could take a bundle.
+/// A broker that a bundle could be assigned to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Candidate {
     pub id: String,
-    /// As it reported.
+    /// The load that the broker last reported.
     pub load: f64,
 }
 
@@ -26,22 +27,23 @@ impl From<&BrokerRecord> for Candidate {
 }
 
 #[derive(Debug)]
-struct Assigned {
+struct Assignment {
     broker: String,
     at: Duration,
-    /// What the bundle is expected to cost there.
+    /// The load that the bundle is expected to add to the broker.
     load: f64,
 }
 
-/// Remembers what was assigned lately, because reports lag behind.
+/// Assigns bundles to brokers. It tracks recent assignments, because load reports lag behind them.
 #[derive(Debug, Default)]
 pub struct Placement {
-    recent: HashMap<String, Assigned>,
+    recent: HashMap<String, Assignment>,
 }
 
 impl Placement {
-    /// The least loaded broker. Asked again soon about the same bundle, the same one: two lookups at a time must not send
-    /// clients to two brokers. `load`: what the bundle is expected to cost.
+    /// Returns the least loaded candidate for a bundle whose expected load is `load`. Repeated calls for the
+    /// same bundle within a short time return the same broker, so that concurrent lookups do not send clients
+    /// to different brokers.
     pub fn pick(
         &mut self,
         now: Duration,
@@ -49,8 +51,8 @@ impl Placement {
         load: f64,
         candidates: &[Candidate],
     ) -> Option<String> {
-        self.recent.retain(|_, assigned| now.saturating_sub(assigned.at) < RECENT);
-        if let Some(Assigned { broker, .. }) = self.recent.get(bundle)
+        self.recent.retain(|_, assigned| now.saturating_sub(assigned.at) < ASSIGNMENT_TTL);
+        if let Some(Assignment { broker, .. }) = self.recent.get(bundle)
             && candidates.iter().any(|candidate| candidate.id == *broker)
         {
             return Some(broker.clone());
@@ -65,26 +67,27 @@ impl Placement {
         let least =
             candidates.iter().min_by(|a, b| cost(a).total_cmp(&cost(b)).then_with(|| a.id.cmp(&b.id)))?;
         let least = least.id.clone();
-        if self.recent.len() < RECENT_MAX {
-            self.recent.insert(bundle.to_owned(), Assigned { broker: least.clone(), at: now, load });
+        if self.recent.len() < ASSIGNMENTS_MAX {
+            self.recent.insert(bundle.to_owned(), Assignment { broker: least.clone(), at: now, load });
         }
         Some(least)
     }
 
-    /// Bundles that were assigned lately, with their brokers.
+    /// Returns the recently assigned bundles, each with its broker.
     pub fn recent(&self, now: Duration) -> impl Iterator<Item = (&str, &str)> {
-        let recent = self.recent.iter().filter(move |(_, assigned)| now.saturating_sub(assigned.at) < RECENT);
+        let recent =
+            self.recent.iter().filter(move |(_, assigned)| now.saturating_sub(assigned.at) < ASSIGNMENT_TTL);
         recent.map(|(bundle, assigned)| (bundle.as_str(), assigned.broker.as_str()))
     }
 
-    /// The broker that was picked did not take it.
+    /// Removes a bundle's assignment after the chosen broker failed to take the bundle.
     pub fn forget(&mut self, bundle: &str) {
         self.recent.remove(bundle);
     }
 
-    /// The bundle is meant for this broker.
+    /// Assigns the bundle to this broker, so that the next [`Self::pick`] returns that broker.
     pub fn intend(&mut self, now: Duration, bundle: &str, broker: &str) {
-        let assigned = Assigned { broker: broker.to_owned(), at: now, load: BUNDLE_LOAD };
+        let assigned = Assignment { broker: broker.to_owned(), at: now, load: BUNDLE_LOAD };
         self.recent.insert(bundle.to_owned(), assigned);
     }
 }
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bundle_of_which_much_is_expected_has_its_broker_for_itself() {
+    fn a_bundle_with_a_high_expected_load_gets_a_broker_to_itself() {
         let (mut placement, brokers) = (Placement::default(), brokers(&[0.0, 0.0]));
         let mut pick = |bundle: &str, load| placement.pick(Duration::ZERO, bundle, load, &brokers);
         assert_eq!(pick("heavy", 10.0).as_deref(), Some("b0"));

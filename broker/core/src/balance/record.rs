@@ -1,4 +1,4 @@
-//! What a broker registers: where it is, and how busy. In Pulsar's JSON.
+//! Defines a broker's registration record, which holds its addresses and its load in Pulsar's JSON format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,27 +7,27 @@ use serde_json::Value;
 
 use super::load::{BUNDLE_LOAD, bundle_load, rate_of};
 
-/// An address for clients of one network.
+/// An advertised listener: the addresses of a broker for the clients in one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Listener {
-    /// `pulsar://host:port`
+    /// The binary protocol URL, as `pulsar://host:port`.
     pub broker_service_url: Option<String>,
-    /// `pulsar+ssl://host:port`
+    /// The binary protocol URL with TLS, as `pulsar+ssl://host:port`.
     pub broker_service_url_tls: Option<String>,
-    /// `http://host:port`
+    /// The HTTP URL, as `http://host:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker_http_url: Option<String>,
-    /// `https://host:port`
+    /// The HTTPS URL, as `https://host:port`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker_https_url: Option<String>,
 }
 
-/// Where a broker is, and how busy: the value of its registration.
+/// The addresses and load of a broker, as stored in its registration in the metadata store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BrokerRecord {
-    /// `host:port` of the HTTP port.
+    /// The broker's id: the `host:port` of its HTTP port.
     pub broker_id: String,
     pub web_service_url: String,
     pub pulsar_service_url: String,
@@ -38,7 +38,7 @@ pub struct BrokerRecord {
     pub advertised_listeners: BTreeMap<String, Listener>,
     pub persistent_topics_enabled: bool,
     pub broker_version_string: String,
-    /// Milliseconds since 1970.
+    /// The broker's start time, in ms since the Unix epoch.
     pub start_timestamp: u64,
     pub last_update: u64,
     pub load_report_type: String,
@@ -50,18 +50,18 @@ pub struct BrokerRecord {
     pub num_producers: u64,
     pub msg_rate_in: f64,
     pub msg_rate_out: f64,
-    /// Bytes per second.
+    /// The inbound throughput, in bytes per second.
     pub msg_throughput_in: f64,
     pub msg_throughput_out: f64,
-    /// `tenant/namespace/range` of every bundle it serves.
+    /// The bundles that the broker serves, each as `tenant/namespace/range`.
     pub bundles: BTreeSet<String>,
-    /// Load by bundle, for those that have any.
+    /// The statistics of each bundle that has loaded topics.
     pub last_stats: BTreeMap<String, BundleStats>,
     #[serde(flatten)]
     pub others: BTreeMap<String, Value>,
 }
 
-/// The load of one bundle.
+/// The load statistics of one bundle.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BundleStats {
@@ -74,11 +74,11 @@ pub struct BundleStats {
     pub topics: u64,
 }
 
-/// In a registration: all bundles of the broker, as if they were one.
+/// The name of the pseudo-bundle that represents all of a broker's bundles in its registration.
 const ALL_BUNDLES: &str = "all/bundles/0x00000000_0xffffffff";
 
 impl BrokerRecord {
-    /// Counts what a bundle does as this broker's work.
+    /// Adds a bundle's rates and client counts to the broker's totals.
     pub fn add(&mut self, bundle: &BundleStats) {
         self.num_consumers += bundle.consumer_count;
         self.num_producers += bundle.producer_count;
@@ -88,14 +88,14 @@ impl BrokerRecord {
         self.msg_throughput_out += bundle.msg_throughput_out;
     }
 
-    /// One number for how much work this broker has.
+    /// Returns the broker's load as a single number: the sum of its bundles' loads.
     pub fn load(&self) -> f64 {
         let unused = self.bundles.len().saturating_sub(self.last_stats.len());
         self.last_stats.values().map(bundle_load).sum::<f64>() + unused as f64 * BUNDLE_LOAD
     }
 
-    /// This broker, with the load that another record of it tells.
-    pub(crate) fn with_load_of(&self, told: &BrokerRecord) -> BrokerRecord {
+    /// Returns a record with this broker's id and addresses, and all other fields from `report`.
+    pub(crate) fn with_load_of(&self, report: &BrokerRecord) -> BrokerRecord {
         BrokerRecord {
             broker_id: self.broker_id.clone(),
             web_service_url: self.web_service_url.clone(),
@@ -103,14 +103,16 @@ impl BrokerRecord {
             web_service_url_tls: self.web_service_url_tls.clone(),
             pulsar_service_url_tls: self.pulsar_service_url_tls.clone(),
             advertised_listeners: self.advertised_listeners.clone(),
-            ..told.clone()
+            ..report.clone()
         }
     }
 
-    /// The same broker and load without its single bundles: small, whatever it serves.
+    /// Returns a copy of the record in which one pseudo-bundle carries the whole load, so that its size does
+    /// not depend on the number of bundles.
     ///
-    /// Leaders that know only registrations (those of earlier versions) weigh the broker rightly by it. They move nothing away
-    /// from it: a bundle with all of a broker's load is never worth a move, and one with less than two topics never a split.
+    /// Leaders of earlier releases read only registrations, and still compute the correct broker load from
+    /// the summary. They never move or split the pseudo-bundle: moving a broker's entire load is never
+    /// worthwhile, and a bundle with fewer than two topics is never split.
     pub(crate) fn summary(&self) -> BrokerRecord {
         let load = self.load();
         let mut summary =
@@ -135,7 +137,7 @@ mod tests {
             let stats =
                 |name: String| (name, BundleStats { msg_rate_in: 1234.5, topics: 7, ..Default::default() });
             let bundles: BTreeSet<String> = (0..count).map(name).collect();
-            // One of them is not used.
+            // The first bundle is unused, so it has no statistics.
             let last_stats = bundles.iter().skip(1).cloned().map(stats).collect();
             BrokerRecord { broker_id: "b:1".into(), bundles, last_stats, ..BrokerRecord::default() }
         };

@@ -1,35 +1,38 @@
-//! Divides the rates of resource groups among the brokers that serve their topics, by what each uses.
+//! Divides each resource group's rate limits among the brokers that serve its topics, in proportion to their
+//! usage.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-/// A broker that has not reported for this long has no share any more: three times the interval.
-const FORGET_AFTER: Duration = Duration::from_secs(15);
+/// Time without a report after which a broker loses its share. It is three times the reporting interval.
+const REPORT_TTL: Duration = Duration::from_secs(15);
 
-/// Part of a rate that a broker may always begin with.
-const LEAST: f64 = 0.02;
+/// Minimum weight of a broker, as a fraction of the rate, so that an idle broker can always start sending.
+const WEIGHT_MIN: f64 = 0.02;
 
-/// A broker that uses nearly all of its share gets so much more, at the cost of all: so busy brokers end up with equal shares.
-const GROWTH: f64 = 0.05;
+/// Extra weight for a broker that uses nearly all of its share. It comes at the cost of all brokers, so busy
+/// brokers converge on equal shares.
+const SATURATION_BONUS: f64 = 0.05;
 
-/// Of publishing and of delivery, each a part of the group's rate.
+/// Fractions of a resource group's rate limits: the publish rate first, then the dispatch rate.
 pub type Parts = [f64; 2];
 
-/// The brokers' last reports. The leader keeps them.
+/// The leader's table of each broker's latest usage of each resource group.
 #[derive(Debug, Default)]
 pub struct Shares {
-    by_group: HashMap<String, HashMap<String, Told>>,
+    by_group: HashMap<String, HashMap<String, UsageReport>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct UsageReport {
     at: Duration,
     weights: Parts,
     shares: Parts,
 }
 
 impl Shares {
-    /// Notes which part of each group's rate a broker uses, and gives the parts that it may use from now on.
+    /// Records the fraction of each group's rates that a broker uses, and returns the fractions that it may
+    /// use from now on.
     pub fn tell(
         &mut self,
         now: Duration,
@@ -37,21 +40,21 @@ impl Shares {
         used: BTreeMap<String, Parts>,
     ) -> BTreeMap<String, Parts> {
         for brokers in self.by_group.values_mut() {
-            brokers.retain(|_, told| now.saturating_sub(told.at) < FORGET_AFTER);
+            brokers.retain(|_, report| now.saturating_sub(report.at) < REPORT_TTL);
         }
         self.by_group.retain(|_, brokers| !brokers.is_empty());
         let share = |(group, parts): (String, Parts)| {
             let brokers = self.by_group.entry(group.clone()).or_default();
-            let had = brokers.get(broker).map_or([1.0; 2], |told| told.shares);
+            let had = brokers.get(broker).map_or([1.0; 2], |report| report.shares);
             let weight = |kind: usize| {
-                let growth = if parts[kind] >= 0.9 * had[kind] { GROWTH } else { 0.0 };
-                parts[kind].clamp(LEAST, 1.0) + growth
+                let growth = if parts[kind] >= 0.9 * had[kind] { SATURATION_BONUS } else { 0.0 };
+                parts[kind].clamp(WEIGHT_MIN, 1.0) + growth
             };
             let weights = [weight(0), weight(1)];
-            brokers.insert(broker.to_owned(), Told { at: now, weights, shares: had });
-            let total = |kind: usize| brokers.values().map(|told| told.weights[kind]).sum::<f64>();
+            brokers.insert(broker.to_owned(), UsageReport { at: now, weights, shares: had });
+            let total = |kind: usize| brokers.values().map(|report| report.weights[kind]).sum::<f64>();
             let shares = [weights[0] / total(0), weights[1] / total(1)];
-            brokers.insert(broker.to_owned(), Told { at: now, weights, shares });
+            brokers.insert(broker.to_owned(), UsageReport { at: now, weights, shares });
             (group, shares)
         };
         used.into_iter().map(share).collect()
@@ -68,7 +71,8 @@ mod tests {
     fn a_rate_goes_where_it_is_used_and_is_never_given_twice() {
         let (mut shares, mut now) = (Shares::default(), Duration::ZERO);
         let mut allowed = HashMap::from([("a", 1.0_f64), ("b", 1.0), ("c", 1.0)]);
-        // As parts of the rate: b wants little at first, the others as much as they can get.
+        // Demand is a fraction of the rate. Broker b needs little at first, and the others use as much as
+        // they are allowed.
         let mut run = |of_b: f64| {
             for _ in 0..50 {
                 now += SECOND * 5;
@@ -88,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_or_left_has_all_of_it() {
+    fn the_only_remaining_broker_gets_the_whole_rate() {
         let mut shares = Shares::default();
         let used = || BTreeMap::from([("g".to_owned(), [0.0, 0.5])]);
         assert_eq!(shares.tell(SECOND, "a", used())["g"], [1.0, 1.0]);

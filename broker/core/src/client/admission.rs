@@ -1,4 +1,4 @@
-//! The steps that admit a producer of any protocol: the topic is loaded, and its namespace's policies are applied.
+//! Admits a producer of any protocol: loads the topic and applies the namespace's policies.
 //!
 //! The topic itself applies the encryption policy, to each producer and to each entry.
 
@@ -14,7 +14,7 @@ use crate::service::BrokerService;
 /// A loaded topic that a producer may join.
 pub struct Admitted {
     pub topic: Handle,
-    /// The version that the producer's messages carry. `None` if it has no schema.
+    /// The schema version that the producer's messages carry, or `None` if the producer has no schema.
     pub schema_version: Option<u64>,
 }
 
@@ -33,7 +33,8 @@ impl BrokerService {
             && !topic.subscriptions().await?.iter().any(|known| known == subscription)
         {
             let reason = format!(
-                "subscription {subscription} does not exist, and the namespace does not let clients create it"
+                "subscription {subscription} does not exist, and the namespace does not allow subscription \
+                 auto-creation"
             );
             return Err(TopicError::NotAllowed(reason).into());
         }
@@ -58,7 +59,8 @@ impl BrokerService {
             return Err(ClientError::SchemaRequired);
         }
         match schema {
-            // Clients name the version of a bytes schema in their messages too, and look it up to read them.
+            // Clients also put the version of a bytes schema in their messages, and fetch that version to
+            // read them.
             Some(of_bytes) if self.policies.schema_rule(topic).await?.auto_update => {
                 self.register_schema(topic, of_bytes).await.map(Some)
             }
@@ -66,7 +68,8 @@ impl BrokerService {
         }
     }
 
-    /// Returns the schema's version. An unknown schema is added if the namespace lets clients do that.
+    /// Returns the schema's version. An unknown schema is registered if the namespace allows schema
+    /// auto-update.
     #[magnetar_common::boxed]
     pub async fn register_schema(&self, topic: &TopicName, schema: &api::Schema) -> Result<u64, ClientError> {
         let rule = self.policies.schema_rule(topic).await?;

@@ -1,4 +1,5 @@
-//! A producer's membership in a topic on one broker. It ends when the topic is unloaded there, or the connection breaks.
+//! Attaches a producer to a topic on one broker. The attachment ends when the topic is unloaded there or the
+//! connection breaks.
 
 use std::sync::Arc;
 
@@ -17,11 +18,12 @@ use super::relay::RemoteProducer;
 use super::{ClientError, EntrySchema, ProducerOptions};
 use crate::service::BrokerService;
 
-/// Identifies a producer across its attachments. A topic replaces an attachment by one with the same name and a higher epoch, and
-/// drops whatever still arrives from the old one. So entries that were stuck in a broken connection cannot follow newer ones.
+/// Identifies a producer across its attachments. A topic replaces an attachment with one that has the same
+/// name and a higher epoch, and drops entries that still arrive from the old one. This prevents entries that
+/// were delayed in a broken connection from being stored after newer ones.
 #[derive(Clone, Default)]
 pub(super) struct Incarnation {
-    /// `None` until a topic has chosen the name.
+    /// The producer's name, or `None` until a topic has chosen one.
     pub(super) name: Option<String>,
     pub(super) epoch: u64,
 }
@@ -45,7 +47,7 @@ enum Link {
     Remote(RemoteProducer),
 }
 
-/// Leaves the topic when it is dropped.
+/// A producer on a topic of this broker. Dropping it removes the producer from the topic.
 struct LocalProducer {
     topic: Handle,
     key: ProducerKey,
@@ -74,13 +76,13 @@ impl Attachment {
         };
         let receipts = Arc::new(Mutex::new(Receipts::new(options.id, events)));
         let answered = Arc::clone(&receipts);
-        let listener = Arc::new(move |told| answered.lock().on_told(told));
+        let listener = Arc::new(move |event| answered.lock().on_event(event));
         let opened = RemoteProducer::open(service, &owner, name, options, incarnation, listener).await;
         let (remote, name) = opened.inspect_err(|_| service.relay.forget_owner(name))?;
         Ok(Attachment { link: Link::Remote(remote), receipts, name })
     }
 
-    /// Joins a loaded topic on behalf of a user.
+    /// Attaches a user's producer to a loaded topic of this broker.
     pub(super) async fn here(
         service: &Arc<BrokerService>,
         name: &TopicName,
@@ -112,8 +114,8 @@ impl Attachment {
             connection,
             options.address.clone(),
             options.client_version.clone(),
-            move |told| {
-                answered.lock().on_told(told);
+            move |event| {
+                answered.lock().on_event(event);
             },
         );
         let key = ProducerKey { connection, producer_id: options.id };
@@ -124,13 +126,14 @@ impl Attachment {
             initial_subscription: options.subscription.clone(),
             ..AddProducer::shared(key, client)
         };
-        // The value exists before the request, so that a cancelled call leaves the topic too.
+        // The `LocalProducer` is created before the request, so that its drop removes the producer if this
+        // call is cancelled.
         let local = LocalProducer { topic, key, format: options.format, budget };
         let ready = local.topic.add_producer_of(origin, request).await?;
         Ok(Attachment { link: Link::Local(local), receipts, name: ready.name })
     }
 
-    /// Cancel-safe: a cancelled call has sent nothing.
+    /// Waits for memory budget and sends one entry. Cancel-safe: a cancelled call has sent nothing.
     pub(super) async fn send(&mut self, tag: u64, entry: Bytes) {
         let cost = entry.len() + PUBLISH_COST_BYTES;
         match &self.link {
@@ -165,7 +168,8 @@ impl Attachment {
     }
 
     pub(super) async fn close(self) {
-        // A local topic handles the drop before any request that is made later.
+        // A local producer only needs to be dropped, because the topic processes the drop before any later
+        // request.
         if let Link::Remote(remote) = self.link {
             remote.close().await;
         }

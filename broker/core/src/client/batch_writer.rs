@@ -14,7 +14,8 @@ use tokio::sync::mpsc;
 use super::{ClientError, Producer, ProducerEvent, ProducerOptions, Stored};
 use crate::service::BrokerService;
 
-/// The number of topics that are written to at a time, and of producers that stay open for the next batch.
+/// Maximum number of topics that are written to concurrently, and of producers that stay open for the next
+/// batch.
 const TOPICS_MAX: usize = 16;
 
 type Outcome = Result<Stored, ClientError>;
@@ -26,7 +27,8 @@ pub struct BatchWriter {
     open: HashMap<Target, OpenProducer>,
 }
 
-/// A producer declares whether it encrypts, so encrypted and unencrypted entries for one topic use two producers.
+/// The key of an open producer. A producer declares whether it encrypts, so encrypted and unencrypted entries
+/// for one topic use two producers.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Target {
     topic: TopicName,
@@ -39,7 +41,7 @@ struct OpenProducer {
 }
 
 impl BatchWriter {
-    /// The writer ignores `options.is_encrypted`, and reads that from each entry.
+    /// Creates a writer. It ignores `options.is_encrypted` and reads that flag from each entry instead.
     pub fn new(service: &Arc<BrokerService>, options: ProducerOptions) -> Self {
         BatchWriter { service: Arc::clone(service), options, open: HashMap::new() }
     }
@@ -105,7 +107,7 @@ impl BatchWriter {
 
 struct WrittenGroup {
     target: Target,
-    /// `None` if the producer could not be opened, or has closed.
+    /// The producer, or `None` if it could not be opened or has closed.
     open: Option<OpenProducer>,
     outcomes: Vec<(usize, Outcome)>,
 }
@@ -117,7 +119,7 @@ async fn write_group(
     open: Option<OpenProducer>,
     group: Vec<(usize, Bytes)>,
 ) -> WrittenGroup {
-    // The only event that can follow the last outcome is the producer's end.
+    // A pending event can only be `Closed`, because all outcomes were received. Such a producer is replaced.
     let opened = match open.filter(|open| open.events.is_empty()) {
         Some(open) => Ok(open),
         None => Box::pin(open_producer(service, options, &target)).await,

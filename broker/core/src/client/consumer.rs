@@ -1,4 +1,5 @@
-//! The consumer: one interface for a subscription on this broker and on another one.
+//! Implements the consumer, which has the same interface for subscriptions on this broker and on other
+//! brokers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,16 +19,18 @@ use super::relay::RemoteConsumer;
 use super::retry::{RETRY_DELAY_MIN, with_retries};
 use crate::service::BrokerService;
 
-/// The description of a consumer.
+/// The options of a consumer.
 #[derive(Clone, Debug)]
 pub struct ConsumerOptions {
     pub subscription: String,
-    /// The topic chooses a name if this is `None`. The policy `subscribeRate` counts by this name.
+    /// The consumer's name. The topic chooses one if this is `None`. The `subscribeRate` policy is counted
+    /// per name.
     pub consumer_name: Option<String>,
     pub kind: SubscriptionType,
-    /// The start of a subscription that does not exist yet.
+    /// The start position of the subscription, if it does not exist yet.
     pub initial_position: InitialPosition,
-    /// A subscription that is not durable ends when its topic is unloaded, and its consumer fails with [`ClientError::Detached`].
+    /// Whether the subscription is durable. A non-durable subscription ends when its topic is unloaded, and
+    /// its consumer fails with [`ClientError::Detached`].
     pub is_durable: bool,
 }
 
@@ -39,7 +42,8 @@ pub struct Consumer {
     target: Arc<Target>,
     state: State,
     permits: Permits,
-    /// Entries that arrived while an acknowledgement was awaited. Bounded by the permits at the topic.
+    /// Entries that arrived while the consumer waited for an acknowledgement. The permits at the topic bound
+    /// their number.
     buffered: VecDeque<Delivery>,
     next_request_id: u64,
 }
@@ -52,7 +56,7 @@ struct Target {
 
 enum State {
     Subscribed(Source),
-    /// The future is kept here, so that a cancelled call does not cancel it.
+    /// The consumer is resubscribing. The future is stored here so that it survives a cancelled call.
     Subscribing(BoxFuture<'static, Result<Source, ClientError>>),
     Failed(ClientError),
 }
@@ -81,7 +85,8 @@ impl Consumer {
         })
     }
 
-    /// Allows this many more messages. One permit is enough to receive a batch, which then uses one for each of its messages.
+    /// Grants permits for this many more messages. One permit is enough to receive a batch, which then uses
+    /// one permit for each of its messages.
     pub fn grant(&mut self, permits: u32) {
         self.permits.grant(permits);
         self.flow();
@@ -93,8 +98,8 @@ impl Consumer {
             if let Some(delivery) = self.buffered.pop_front() {
                 break delivery;
             }
-            let told = self.source().await?.next().await;
-            self.on_told(told);
+            let event = self.source().await?.next().await;
+            self.on_event(event);
         };
         let messages = if delivery.ack_set.is_empty() {
             summarize_entry(&delivery.bytes).map_or(1, |summary| summary.num_messages)
@@ -106,7 +111,8 @@ impl Consumer {
         Ok(delivery)
     }
 
-    /// Acknowledges entries, and returns when the acknowledgement is durable. It is repeated if the topic moves meanwhile.
+    /// Acknowledges entries, and returns when the acknowledgement is durable. The acknowledgement is retried
+    /// if the topic moves in the meantime.
     pub async fn acknowledge(&mut self, acks: Acks) -> Result<(), ClientError> {
         loop {
             let awaited = self.next_request_id;
@@ -126,7 +132,7 @@ impl Consumer {
                             }
                         }
                     }
-                    other => self.on_told(other),
+                    other => self.on_event(other),
                 }
             }
         }
@@ -156,8 +162,8 @@ impl Consumer {
         }
     }
 
-    fn on_told(&mut self, told: Told) {
-        match told {
+    fn on_event(&mut self, event: Told) {
+        match event {
             Told::Delivered(delivery) => self.buffered.push_back(delivery),
             Told::Detached { .. } => self.on_detached(),
             _ => {}
@@ -165,7 +171,7 @@ impl Consumer {
     }
 
     fn on_detached(&mut self) {
-        // The topic delivers these again.
+        // The topic redelivers the buffered entries.
         self.buffered.clear();
         self.permits.on_detached();
         self.state = if self.target.options.is_durable {
@@ -226,7 +232,7 @@ impl Target {
 }
 
 impl Source {
-    /// Cancel-safe.
+    /// Returns the next event from the topic. Cancel-safe.
     async fn next(&mut self) -> Told {
         match self {
             Source::Local(client, _) => client.next().await,

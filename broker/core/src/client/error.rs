@@ -1,10 +1,10 @@
-//! The errors of producers and consumers.
+//! Defines the errors of producers and consumers.
 
 use magnetar_broker_topic::TopicError;
 
 use crate::namespace::{LoadError, StoreError};
 
-/// The reason why a producer or consumer was refused, or why an entry has no receipt.
+/// The reason why a producer or consumer was rejected, or why an entry has no receipt.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
     /// The topic could not be loaded. Never holds `LoadError::Store` or `LoadError::Topic`.
@@ -12,14 +12,18 @@ pub enum ClientError {
     Load(LoadError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The topic refused the request. A refused entry is not stored.
+    /// The topic rejected the request. A rejected entry is not stored.
     #[error(transparent)]
     Topic(#[from] TopicError),
-    #[error("the topic has a schema and its namespace wants producers to have one")]
+    #[error("the topic has a schema, and the schemaValidationEnforced policy requires producers to have one")]
     SchemaRequired,
-    #[error("this schema is not known, and the namespace does not let clients add schemas")]
+    #[error(
+        "the schema is not registered for this topic, and the isAllowAutoUpdateSchema policy does not \
+         allow clients to add schemas"
+    )]
     UnknownSchema,
-    /// The topic was unloaded or moved, or it closed the producer. An entry with this error may be stored.
+    /// The topic was unloaded or moved, or it closed the producer. An entry with this error may still have
+    /// been stored.
     #[error("the topic was closed on this broker; look it up again")]
     Detached,
     /// The connection to the topic's owner failed.
@@ -28,13 +32,13 @@ pub enum ClientError {
     /// The entry does not fit in a frame to the topic's owner.
     #[error("an entry of {bytes} bytes is larger than the {bytes_max} bytes that the topic's broker accepts")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// The topic made no progress. An entry with this error may be stored.
+    /// The topic made no progress in time. An entry with this error may still have been stored.
     #[error("timed out: {0}")]
     Timeout(String),
 }
 
 impl ClientError {
-    /// Whether the same request may succeed soon, after a new lookup.
+    /// Returns whether the same request may succeed soon, after a new lookup.
     pub(super) fn is_retriable(&self) -> bool {
         matches!(
             self,

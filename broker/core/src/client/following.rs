@@ -1,8 +1,9 @@
-//! A producer that follows its topic from broker to broker.
+//! Implements a producer that follows its topic from broker to broker.
 //!
-//! The producer keeps each entry until its outcome is known. A task sends the kept entries over the current attachment. When that
-//! attachment ends, the task joins the topic at its next owner and starts again from the oldest kept entry. A topic stores a
-//! prefix of what an attachment sends, so the first copies of the entries are always stored in order.
+//! The producer keeps each entry until its outcome is known. A task sends the pending entries over the
+//! current attachment. When that attachment ends, the task attaches to the topic's next owner and resends
+//! from the oldest pending entry. A topic stores a prefix of the entries that an attachment sends, so the
+//! first copies of the entries are always stored in order.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -24,11 +25,11 @@ use super::window::{WINDOW_BYTES_MAX, Window};
 use super::{ClientError, ProducerEvent, ProducerOptions, Stored};
 use crate::service::BrokerService;
 
-/// The longest wait for the owner to confirm that the producer has left.
+/// Timeout for the topic's owner to confirm that the producer is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The caller's end. Dropping it ends the task.
-pub(super) struct Following {
+/// The caller's handle to a producer that follows its topic. Dropping it ends the producer's task.
+pub(super) struct FollowingProducer {
     shared: Arc<Shared>,
     window: ByteBudget,
     stop: oneshot::Sender<Infallible>,
@@ -40,38 +41,38 @@ struct Shared {
     topic: TopicName,
     options: ProducerOptions,
     events: Events,
-    kept: Mutex<Kept>,
+    pending: Mutex<PendingEntries>,
     /// Wakes the task when an entry is added or the window opens.
     added: Notify,
 }
 
-/// The entries without an outcome. They are numbered in the order of the sends.
+/// The entries that have no outcome yet. They are numbered in the order of the sends.
 #[derive(Default)]
-struct Kept {
+struct PendingEntries {
     /// The number of the oldest entry.
     first: u64,
-    entries: VecDeque<KeptEntry>,
+    entries: VecDeque<PendingEntry>,
     /// Limits the entries that are sent over the current attachment.
     window: Window,
-    /// The time of the last outcome, or of the send that followed an idle period.
+    /// The time of the last outcome, or of the first send after an idle period.
     progress_at: Duration,
     /// The reason why the producer has closed.
     failure: Option<ClientError>,
 }
 
-struct KeptEntry {
+struct PendingEntry {
     tag: u64,
     bytes: Bytes,
     _window: Ticket,
 }
 
-/// An attachment and its events, whose tags are the numbers of kept entries.
+/// An attachment and its events. Each event's tag is the number of a pending entry.
 struct Joined {
     attachment: Attachment,
     events: mpsc::UnboundedReceiver<ProducerEvent>,
 }
 
-impl Following {
+impl FollowingProducer {
     pub(super) async fn open(
         service: Arc<BrokerService>,
         topic: TopicName,
@@ -83,33 +84,33 @@ impl Following {
             topic,
             options,
             events,
-            kept: Mutex::default(),
+            pending: Mutex::default(),
             added: Notify::new(),
         });
         let mut incarnation = Incarnation::default();
         let joined = shared.join(&mut incarnation).await?;
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(Arc::clone(&shared).run(joined, incarnation, stopped));
-        Ok(Following { shared, window: ByteBudget::new(WINDOW_BYTES_MAX), stop, task })
+        Ok(FollowingProducer { shared, window: ByteBudget::new(WINDOW_BYTES_MAX), stop, task })
     }
 
     pub(super) async fn send(&mut self, tag: u64, bytes: Bytes) {
         let ticket = self.window.acquire(bytes.len() + PUBLISH_COST_BYTES).await;
-        let mut kept = self.shared.kept.lock();
-        if let Some(failure) = &kept.failure {
+        let mut pending = self.shared.pending.lock();
+        if let Some(failure) = &pending.failure {
             return self.shared.report(ProducerEvent::Outcome { tag, result: Err(failure.clone()) });
         }
-        if kept.entries.is_empty() {
-            kept.progress_at = self.shared.service.clock.now();
+        if pending.entries.is_empty() {
+            pending.progress_at = self.shared.service.clock.now();
         }
-        kept.entries.push_back(KeptEntry { tag, bytes, _window: ticket });
-        drop(kept);
+        pending.entries.push_back(PendingEntry { tag, bytes, _window: ticket });
+        drop(pending);
         self.shared.added.notify_one();
     }
 
     pub(super) async fn close(self) {
         drop(self.stop);
-        // The task fails only if it panics, and the panic has been reported then.
+        // Joining fails only if the task panicked, and the panic has already been reported.
         let _ = self.task.await;
     }
 }
@@ -156,7 +157,8 @@ impl Shared {
             *current = None;
             self.service.relay.forget_owner(&self.topic);
             self.service.clock.sleep(RETRY_DELAY_MIN).await;
-            // An idle producer does not load its topic again.
+            // An idle producer waits for its next entry before it reattaches, so that it does not reload an
+            // unloaded topic.
             while self.is_idle() {
                 self.added.notified().await;
             }
@@ -167,7 +169,8 @@ impl Shared {
     async fn join(&self, incarnation: &mut Incarnation) -> Result<Joined, ClientError> {
         let attempt = || {
             let this_attempt = incarnation.clone();
-            // The topic may have admitted an attempt that failed here, so the next one must replace it.
+            // The topic may have accepted an attempt that failed on this side, so the next attempt needs a
+            // higher epoch to replace it.
             incarnation.epoch += 1;
             async move {
                 let (sender, events) = mpsc::unbounded_channel();
@@ -181,12 +184,12 @@ impl Shared {
         Ok(joined)
     }
 
-    /// Sends all kept entries from the oldest on, and then each new one.
+    /// Sends all pending entries, oldest first, and then each new entry.
     async fn transmit(&self, attachment: &mut Attachment) -> Infallible {
         let mut next = {
-            let mut kept = self.kept.lock();
-            kept.window = Window::default();
-            kept.first
+            let mut pending = self.pending.lock();
+            pending.window = Window::default();
+            pending.first
         };
         loop {
             let Some(bytes) = self.begin_send(next) else {
@@ -213,11 +216,11 @@ impl Shared {
         let clock = &self.service.clock;
         loop {
             let waited = {
-                let kept = self.kept.lock();
-                if kept.entries.is_empty() {
+                let pending = self.pending.lock();
+                if pending.entries.is_empty() {
                     Duration::ZERO
                 } else {
-                    clock.now().saturating_sub(kept.progress_at)
+                    clock.now().saturating_sub(pending.progress_at)
                 }
             };
             if waited >= PROGRESS_TIMEOUT {
@@ -228,43 +231,43 @@ impl Shared {
     }
 
     fn is_idle(&self) -> bool {
-        self.kept.lock().entries.is_empty()
+        self.pending.lock().entries.is_empty()
     }
 
-    /// Returns the entry with this number, if it exists and the window has room for it.
+    /// Returns the entry with this number and counts it as sent, if it exists and the send window is open.
     fn begin_send(&self, number: u64) -> Option<Bytes> {
-        let mut kept = self.kept.lock();
-        let at = number.checked_sub(kept.first).expect("an entry has no outcome before it is sent");
-        let bytes = kept.entries.get(at as usize).filter(|_| kept.window.is_open())?.bytes.clone();
-        kept.window.on_send(bytes.len() + PUBLISH_COST_BYTES, self.service.clock.now());
+        let mut pending = self.pending.lock();
+        let at = number.checked_sub(pending.first).expect("an entry has no outcome before it is sent");
+        let bytes = pending.entries.get(at as usize).filter(|_| pending.window.is_open())?.bytes.clone();
+        pending.window.on_send(bytes.len() + PUBLISH_COST_BYTES, self.service.clock.now());
         Some(bytes)
     }
 
     fn finish(&self, number: u64, result: Result<Stored, ClientError>) {
-        let mut kept = self.kept.lock();
-        assert_eq!(number, kept.first, "outcomes arrive in the order of the sends");
-        let entry = kept.entries.pop_front().expect("an outcome belongs to a kept entry");
-        kept.first += 1;
+        let mut pending = self.pending.lock();
+        assert_eq!(number, pending.first, "outcomes arrive in the order of the sends");
+        let entry = pending.entries.pop_front().expect("an outcome belongs to a pending entry");
+        pending.first += 1;
         let now = self.service.clock.now();
-        kept.progress_at = now;
-        if !kept.window.is_open() {
+        pending.progress_at = now;
+        if !pending.window.is_open() {
             self.added.notify_one();
         }
-        kept.window.on_outcome(now);
+        pending.window.on_outcome(now);
         self.report(ProducerEvent::Outcome { tag: entry.tag, result });
     }
 
     fn fail(&self, error: ClientError) {
-        let mut kept = self.kept.lock();
-        for entry in kept.entries.drain(..) {
+        let mut pending = self.pending.lock();
+        for entry in pending.entries.drain(..) {
             self.report(ProducerEvent::Outcome { tag: entry.tag, result: Err(error.clone()) });
         }
-        kept.failure = Some(error);
+        pending.failure = Some(error);
         self.report(ProducerEvent::Closed { producer: self.options.id });
     }
 
     fn report(&self, event: ProducerEvent) {
-        // The caller may have stopped listening.
+        // The caller may have dropped the receiver.
         let _ = self.events.send(event);
     }
 }

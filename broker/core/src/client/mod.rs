@@ -1,7 +1,8 @@
-//! The producer and the consumer that protocol handlers, the admin API and the broker itself use.
+//! Provides the producer and the consumer that protocol handlers, the admin API and the broker itself use.
 //!
-//! Both have one interface for a topic of this broker and for a topic of another broker, which they reach through the relay.
-//! They must never know which protocol their caller speaks. The caller checks its user's permissions before it opens one.
+//! Both have the same interface for local topics and for topics of other brokers, which they reach through
+//! the relay. They must never depend on the caller's protocol. The caller checks its user's permissions
+//! before it opens a producer or consumer.
 
 mod admission;
 mod attachment;

@@ -1,7 +1,7 @@
-//! Passes a consumer's permits on to its topic a few at a time. No IO.
+//! Forwards a consumer's permits to its topic in small portions. This module does no IO.
 //!
-//! Permits count messages, and a relay connection cannot pause one of its consumers. The number of permits at the topic is therefore
-//! chosen so that the messages on their way take about [`WINDOW_BYTES`].
+//! Permits count messages, and a relay connection cannot pause one of its consumers. The number of permits at
+//! the topic is therefore chosen so that the messages in flight take about [`WINDOW_BYTES`].
 
 const WINDOW_BYTES: usize = 4 << 20;
 const WINDOW_MESSAGES_MAX: usize = 1_000;
@@ -9,13 +9,14 @@ const WINDOW_MESSAGES_MAX: usize = 1_000;
 /// The assumed size of a message before the first one arrives.
 const INITIAL_MESSAGE_BYTES: usize = 256 << 10;
 
-/// A topic delivers a whole batch for one permit, so both counts can be negative.
+/// A consumer's permit counters. A topic delivers a whole batch for one permit, so both counters can be
+/// negative.
 pub(super) struct Permits {
     /// The permits that the caller has granted, less the messages that it has received.
     granted: i64,
-    /// The part of `granted` that the topic has been given.
+    /// The part of `granted` that has been forwarded to the topic.
     at_topic: i64,
-    /// The size of recent messages. It rises at once and falls slowly.
+    /// An estimate of the recent message size. It rises immediately and decays slowly.
     message_bytes: usize,
 }
 
@@ -28,19 +29,20 @@ impl Permits {
         self.granted = self.granted.saturating_add(permits.into());
     }
 
-    /// The caller has received an entry.
+    /// Deducts the permits for an entry that the caller has received, and updates the size estimate.
     pub(super) fn on_received(&mut self, messages: u32, bytes: usize) {
         self.granted -= i64::from(messages);
         self.at_topic -= i64::from(messages);
         self.message_bytes = (bytes / messages.max(1) as usize).max(self.message_bytes * 7 / 8).max(1);
     }
 
-    /// The consumer has left its topic, which forgets its permits.
+    /// Resets the forwarded permits, because the topic discards them when the consumer is detached.
     pub(super) fn on_detached(&mut self) {
         self.at_topic = 0;
     }
 
-    /// Returns the permits to give the topic now. They are given in steps of half a window or more, to save commands.
+    /// Returns the number of permits to send to the topic now. Permits are sent in steps of at least half a
+    /// window, to reduce the number of commands.
     pub(super) fn poll_flow(&mut self) -> Option<u32> {
         let window = (WINDOW_BYTES / self.message_bytes).clamp(1, WINDOW_MESSAGES_MAX) as i64;
         let target = self.granted.min(window);
@@ -65,7 +67,7 @@ mod tests {
         assert_eq!((permits.poll_flow(), permits.poll_flow()), (Some(3), None));
         permits.on_received(10, 100);
         permits.grant(7);
-        assert_eq!(permits.poll_flow(), None, "the batch has used these up");
+        assert_eq!(permits.poll_flow(), None, "the batch has used up the new permits");
         permits.grant(2);
         assert_eq!(permits.poll_flow(), Some(9));
         permits.on_detached();

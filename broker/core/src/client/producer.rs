@@ -1,4 +1,4 @@
-//! The producer's interface.
+//! Defines the producer's interface.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ use tokio::sync::mpsc;
 
 use super::ClientError;
 use super::attachment::{Attachment, Budget, Incarnation};
-use super::following::Following;
+use super::following::FollowingProducer;
 use crate::service::BrokerService;
 
-/// The channel of a producer's events. Several producers may share one. It holds one event for each entry that was sent, so the
-/// caller bounds it by reading it.
+/// The channel for a producer's events. Several producers may share one. It holds one event for each entry
+/// that was sent, so the caller must keep reading it to bound its size.
 pub(super) type Events = mpsc::UnboundedSender<ProducerEvent>;
 
-/// A report from a producer to its caller.
+/// An event that a producer reports to its caller.
 #[derive(Debug)]
 pub enum ProducerEvent {
     /// The result of one [`Producer::send`]. A producer reports its results in the order of the sends.
@@ -31,33 +31,36 @@ pub enum ProducerEvent {
 /// The receipt of a durable entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// `None` if deduplication found that the topic already has the entry.
+    /// The entry's position, or `None` if deduplication found that the topic already has the entry.
     pub position: Option<Position>,
-    /// The index of the entry's first message. Only an indexed topic of this broker reports one.
+    /// The index of the entry's first message. It is set only for an indexed topic of this broker.
     pub index: Option<u64>,
 }
 
 /// The relation of a producer's entries to the topic's schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntrySchema {
-    /// The entries have no schema. A topic that enforces its schema refuses the producer.
+    /// The entries have no schema. A topic that enforces its schema rejects the producer.
     Absent,
     /// The schema policies were already applied: by [`BrokerService::producer_schema`], or when the messages that these entries
     /// copy were published.
     Accepted,
 }
 
-/// The description of a producer of users' messages.
+/// The options of a producer of user messages.
 #[derive(Clone, Debug)]
 pub struct ProducerOptions {
-    /// The caller's number for the producer. Statistics and [`ProducerEvent::Closed`] show it.
+    /// The id that the caller chose for the producer. It appears in statistics and in
+    /// [`ProducerEvent::Closed`].
     pub id: u64,
-    /// The format of all its entries. The relay carries Pulsar's format only.
+    /// The format of all entries of the producer. The relay carries only Pulsar's format.
     pub format: Format,
-    /// Whether all its entries are encrypted. A topic that requires encryption also checks each entry.
+    /// Whether all entries of the producer are encrypted. A topic that requires encryption also checks each
+    /// entry.
     pub is_encrypted: bool,
     pub schema: EntrySchema,
-    /// A durable subscription that is created at the earliest position first, even if the namespace lets no client create one.
+    /// A durable subscription to create at the earliest position before the first send, even if the namespace
+    /// does not allow subscription auto-creation.
     pub subscription: Option<String>,
     /// The client's address, for statistics.
     pub address: String,
@@ -65,7 +68,7 @@ pub struct ProducerOptions {
     pub client_version: String,
 }
 
-/// Unencrypted entries in Pulsar's format without a schema.
+/// The default options describe unencrypted entries in Pulsar's format without a schema.
 impl Default for ProducerOptions {
     fn default() -> Self {
         ProducerOptions {
@@ -82,20 +85,22 @@ impl Default for ProducerOptions {
 
 /// Appends entries to one topic in order, and reports each outcome in the same order.
 ///
-/// Dropping the producer leaves the topic. Entries that have no outcome by then may be stored.
+/// Dropping the producer detaches it from the topic. Entries that have no outcome by then may or may not be
+/// stored.
 pub struct Producer(Kind);
 
 enum Kind {
     Attached(Attachment),
-    Following(Following),
+    Following(FollowingProducer),
 }
 
 impl Producer {
     /// Opens a producer on a topic of any broker. The topic is created if its namespace allows auto-creation.
     ///
-    /// The producer follows the topic: after a move or a broken connection it sends the entries without a receipt again, in order.
-    /// A planned move stores each entry once. After a crash or a broken connection those entries can be stored twice, or be stored
-    /// although the topic refuses them the second time. The producer closes if the topic refuses it, or after 30 s without progress.
+    /// The producer follows the topic: after a move or a broken connection it resends the entries without a
+    /// receipt, in order. A planned move stores each entry once. After a crash or a broken connection those
+    /// entries can be stored twice, or be stored although the topic rejects the second attempt. The producer
+    /// closes if the topic rejects it, or after 30 s without progress.
     #[magnetar_common::boxed]
     pub async fn open(
         service: &Arc<BrokerService>,
@@ -103,7 +108,7 @@ impl Producer {
         options: ProducerOptions,
         events: Events,
     ) -> Result<Producer, ClientError> {
-        let following = Following::open(Arc::clone(service), topic.clone(), options, events).await?;
+        let following = FollowingProducer::open(Arc::clone(service), topic.clone(), options, events).await?;
         Ok(Producer(Kind::Following(following)))
     }
 
@@ -149,9 +154,10 @@ impl Producer {
         Ok(Producer(Kind::Attached(attachment.await?)))
     }
 
-    /// Sends an entry whose checksum is known to be right. One [`ProducerEvent::Outcome`] with this `tag` follows.
+    /// Sends an entry whose checksum has already been verified. One [`ProducerEvent::Outcome`] with this
+    /// `tag` follows.
     ///
-    /// Waits until the memory budget has room, and not for the receipt. Cancel-safe: a cancelled call has sent nothing.
+    /// Waits for memory budget, but not for the receipt. Cancel-safe: a cancelled call has sent nothing.
     pub async fn send(&mut self, tag: u64, entry: Bytes) {
         match &mut self.0 {
             Kind::Attached(attachment) => attachment.send(tag, entry).await,
@@ -159,7 +165,8 @@ impl Producer {
         }
     }
 
-    /// Leaves the topic as dropping does. A request that is made after this returns does not find the producer on the topic.
+    /// Detaches the producer from the topic. Unlike a drop, this guarantees that later requests do not find
+    /// the producer on the topic.
     pub async fn close(self) {
         match self.0 {
             Kind::Attached(attachment) => attachment.close().await,

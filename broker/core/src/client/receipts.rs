@@ -1,6 +1,7 @@
-//! Puts a topic's answers to one producer in the order of the sends. No IO.
+//! Reorders a topic's responses to one producer into the order of the sends. This module does no IO.
 //!
-//! A topic confirms entries in order, but it refuses an entry at once, before the receipts of earlier ones.
+//! A topic confirms entries in order, but it rejects an entry immediately, before the receipts of earlier
+//! entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ pub(super) struct Receipts {
     events: Events,
     /// The sequence id of the oldest entry in `unreported`.
     first: u64,
-    /// Bounded by the budget that the entries are charged to. The oldest entry never has a result.
+    /// The sent entries whose outcome has not been reported. The memory budget bounds their number. The
+    /// oldest entry never has a result.
     unreported: VecDeque<Sent>,
     is_closed: bool,
 }
@@ -24,7 +26,8 @@ pub(super) struct Receipts {
 struct Sent {
     tag: u64,
     result: Option<Result<Stored, ClientError>>,
-    /// A relayed entry is charged until its outcome is reported. A local topic holds the tickets of its entries itself.
+    /// The memory charge of a relayed entry, held until its outcome is reported. A local topic holds the
+    /// tickets of its entries itself.
     _ticket: Option<Arc<Ticket>>,
 }
 
@@ -43,8 +46,8 @@ impl Receipts {
         Some(self.first + self.unreported.len() as u64 - 1)
     }
 
-    pub(super) fn on_told(&mut self, told: Told) {
-        match told {
+    pub(super) fn on_event(&mut self, event: Told) {
+        match event {
             Told::Receipt(receipt) => {
                 let stored = Stored { position: receipt.position, index: receipt.index };
                 self.finish(receipt.sequence_id, Ok(stored));
@@ -55,7 +58,8 @@ impl Receipts {
         }
     }
 
-    /// Records an entry's result. An answer for an entry that has been reported is ignored.
+    /// Records an entry's result, and reports all results that are next in order. A result for an entry that
+    /// was already reported is ignored.
     pub(super) fn finish(&mut self, sequence_id: u64, result: Result<Stored, ClientError>) {
         let at = sequence_id.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
         let Some(sent) = at.and_then(|at| self.unreported.get_mut(at)) else { return };
@@ -79,7 +83,7 @@ impl Receipts {
     }
 
     fn report(&self, event: ProducerEvent) {
-        // The caller may have stopped listening.
+        // The caller may have dropped the receiver.
         let _ = self.events.send(event);
     }
 }
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_reported_after_the_receipts_of_earlier_entries() {
+    fn a_rejection_is_reported_after_the_receipts_of_earlier_entries() {
         let (mut receipts, mut events) = with_three_sent();
         receipts.finish(1, Err(TopicError::Terminated.into()));
         assert!(reported(&mut events).is_empty());
@@ -125,7 +129,7 @@ mod tests {
     fn every_entry_gets_one_outcome_when_the_topic_closes_the_producer() {
         let (mut receipts, mut events) = with_three_sent();
         receipts.finish(1, Err(TopicError::Terminated.into()));
-        receipts.on_told(Told::Detached { attached: Attached::Producer(7), next: None });
+        receipts.on_event(Told::Detached { attached: Attached::Producer(7), next: None });
         receipts.finish(0, Ok(STORED));
         assert_eq!(receipts.begin(13, None), None);
         let expected = ["10 detached", "11 refused", "12 detached", "producer 7 closed", "13 detached"];

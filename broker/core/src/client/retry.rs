@@ -6,14 +6,16 @@ use magnetar_common::clock::SharedClock;
 
 use super::ClientError;
 
-/// The longest wait for progress. It is longer than a broker's lease, so it outlasts the failover of a topic.
+/// Timeout for a producer or consumer to make progress. It is longer than a broker's lease, so it outlasts
+/// the failover of a topic.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The delay before the first retry. A planned move of a topic takes a few of these.
+/// The delay before the first retry. A planned move of a topic takes a few times this long.
 pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Calls `attempt` with exponential backoff until it succeeds, fails for good, or [`PROGRESS_TIMEOUT`] has passed.
+/// Calls `attempt` with exponential backoff until it succeeds, fails permanently, or [`PROGRESS_TIMEOUT`] has
+/// passed.
 pub(super) async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
     clock: &SharedClock,
     is_retriable: fn(&ClientError) -> bool,

@@ -1,4 +1,4 @@
-//! A producer of a local topic over bookies in the process, on a clock that the test moves.
+//! Tests a producer of a local topic, with in-process bookies and a manual clock.
 
 use std::sync::Arc;
 use std::time::Duration;

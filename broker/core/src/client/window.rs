@@ -1,8 +1,10 @@
-//! Decides how many bytes a producer may have at its topic without a receipt. No IO and no clock.
+//! Limits the bytes that a producer may have in flight without a receipt. This module does no IO and reads no
+//! clock.
 //!
-//! A throttled topic serves one queue in order. If each producer filled it with everything it has, a newcomer would wait behind
-//! all of that and time out, and the queue would block the relay connection that other topics share. So the window starts small,
-//! grows while receipts come quickly, and shrinks when they are late.
+//! A throttled topic serves one queue in order. If each producer filled that queue with all its entries, a
+//! new producer would wait behind them and time out, and the queue would block the relay connection that
+//! other topics share. The window therefore starts small, grows while receipts arrive quickly, and shrinks
+//! when they are late.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,8 +12,9 @@ use std::time::Duration;
 const WINDOW_BYTES_MIN: usize = 16 << 10;
 pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
 
-/// A receipt that takes longer shows that entries are queueing at the topic.
-const LATE: Duration = Duration::from_secs(1);
+/// The receipt latency above which entries are assumed to be queueing at the topic, so that the window
+/// shrinks.
+const LATE_RECEIPT_THRESHOLD: Duration = Duration::from_secs(1);
 
 pub(super) struct Window {
     limit: usize,
@@ -42,7 +45,7 @@ impl Window {
     pub(super) fn on_outcome(&mut self, now: Duration) {
         let (bytes, sent_at) = self.sent.pop_front().expect("an outcome follows a send");
         self.sent_bytes -= bytes;
-        let is_late = now.saturating_sub(sent_at) > LATE;
+        let is_late = now.saturating_sub(sent_at) > LATE_RECEIPT_THRESHOLD;
         let limit = if is_late { self.limit.saturating_sub(bytes) } else { self.limit + bytes };
         self.limit = limit.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
@@ -66,9 +69,9 @@ mod tests {
     #[test]
     fn the_window_doubles_with_quick_receipts_and_collapses_with_late_ones() {
         let mut window = Window::default();
-        let quick = [(); 8].map(|()| round_trip(&mut window, LATE) >> 10);
+        let quick = [(); 8].map(|()| round_trip(&mut window, LATE_RECEIPT_THRESHOLD) >> 10);
         assert_eq!(quick, [16, 32, 64, 128, 256, 512, 1024, 1024]);
-        let late = [(); 3].map(|()| round_trip(&mut window, 2 * LATE) >> 10);
+        let late = [(); 3].map(|()| round_trip(&mut window, 2 * LATE_RECEIPT_THRESHOLD) >> 10);
         assert_eq!(late, [1024, 16, 16]);
     }
 }

@@ -1,12 +1,14 @@
-//! A split, a merge or a migration, in steps of which each leaves a topic that works:
+//! Executes a split, a merge or a migration. The topic remains usable after each of these steps:
 //!
-//! 1. The record reserves the children's ids, and lists them as leftovers.
-//! 2. The children are created, with every subscription and a ledger. A failure up to here changes nothing.
-//! 3. The record says that the change is pending. From now on it is finished, by whoever controls the topic.
-//! 4. The parents are sealed. Producers keep what they have for them.
-//! 5. The record has the new layout. Producers send what they kept to the children.
+//! 1. The record reserves the children's ids and lists the children as leftovers.
+//! 2. The children are created, each with every subscription and a ledger. A failure up to this point has no
+//!    effect.
+//! 3. The record marks the change as pending. From then on, any controller of the topic finishes the change.
+//! 4. The parents are sealed. Producers buffer their messages for the parents.
+//! 5. The record gets the new layout. Producers send their buffered messages to the children.
 //!
-//! So no key is ever taken by two segments at a time, and messages wait for steps 4 and 5 only.
+//! Two segments therefore never accept the same key at the same time, and messages are delayed only during
+//! steps 4 and 5.
 
 use magnetar_common::topic_name::TopicName;
 
@@ -22,11 +24,11 @@ impl Control<'_> {
     }
 
     pub(super) async fn change(&mut self, change: Change) -> Result<(), ChangeError> {
-        // A merge is let through, or a namespace at its limit would stay there.
+        // A merge skips the topic limit, because otherwise a namespace at its limit could never shrink.
         if change.children.len() >= change.parents().len() {
             self.service.store.check_room(self.topic.namespace(), change.children.len() as u32).await?;
         }
-        // What failed tries have left must not pile up.
+        // Segments left by failed attempts are deleted first, so that they do not accumulate.
         self.delete_leftovers().await?;
         self.record.layout.reserve(&change);
         self.record.leftovers = self.children(&change).iter().map(ToString::to_string).collect();
@@ -38,7 +40,7 @@ impl Control<'_> {
         self.finish(change).await
     }
 
-    /// Finishes the change that is pending, if one is.
+    /// Finishes the pending change, if there is one.
     pub(super) async fn resume(&mut self) -> Result<(), ChangeError> {
         let Some(change) = self.record.pending.clone() else { return Ok(()) };
         self.prepare(&change).await?;
@@ -54,7 +56,8 @@ impl Control<'_> {
         change.parents().iter().filter_map(|id| Some(layout.name_of(self.topic, layout.get(*id)?))).collect()
     }
 
-    /// The parents are loaded too: none is sealed while another one's broker is away.
+    /// Creates the child segments and loads the parents, so that no parent is sealed while another parent's
+    /// broker is unavailable.
     async fn prepare(&self, change: &Change) -> Result<(), ChangeError> {
         let open = |subscriptions, writable| Order::Open { subscriptions, start: Start::Earliest, writable };
         order_all::<()>(self.service, self.children(change), &open(self.record.subscriptions.clone(), true))
@@ -66,7 +69,8 @@ impl Control<'_> {
     async fn finish(&mut self, change: Change) -> Result<(), ChangeError> {
         let found: Vec<Subscriptions> = order_all(self.service, self.parents(&change), &Order::Seal).await?;
         let layout = &self.record.layout;
-        // A regular topic takes subscriptions without asking the controller, until it is sealed.
+        // Until it is sealed, a regular topic accepts new subscriptions without the controller, so the
+        // children may be missing some.
         if layout.active().iter().any(|segment| layout.is_legacy(segment)) {
             let known = self.record.subscriptions.len();
             self.record.subscriptions.extend(found.into_iter().flatten());
@@ -79,7 +83,7 @@ impl Control<'_> {
         self.record.pending = None;
         self.record.layout.apply(change, self.service.clock.unix_ms());
         self.write().await?;
-        tracing::info!(topic = %self.topic, ?sealed, ?active, "segments have taken the place of others");
+        tracing::info!(topic = %self.topic, ?sealed, ?active, "sealed segments of a scalable topic and activated their children");
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! A controller's turn at one topic: the record as it was read, and the version that its next write must find.
+//! Gives a controller exclusive access to one scalable topic, with the topic's record and the version that
+//! the next write expects.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,39 +18,41 @@ use crate::scalable::Record;
 use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
 
-/// The topics that are being worked on.
+/// The per-topic locks that serialize a controller's operations.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<TopicName, Weak<tokio::sync::Mutex<()>>>>);
+pub(super) struct TopicLocks(Mutex<HashMap<TopicName, Weak<tokio::sync::Mutex<()>>>>);
 
-impl Turns {
+impl TopicLocks {
     async fn wait(&self, topic: &TopicName) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.0.lock();
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let turn = turns.get(topic).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(topic.clone(), Arc::downgrade(&turn));
-            turn
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(topic).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(topic.clone(), Arc::downgrade(&lock));
+            lock
         };
-        turn.lock_owned().await
+        lock.lock_owned().await
     }
 }
 
-/// After an error it is dropped: `record` may then differ from what is stored.
+/// A controller's exclusive access to one topic's record. Drop it after an error, because `record` may then
+/// differ from the stored record.
 pub(super) struct Control<'a> {
     pub(super) service: &'a Arc<BrokerService>,
     pub(super) topic: &'a TopicName,
     pub(super) record: Record,
     version: Version,
-    _turn: OwnedMutexGuard<()>,
+    _lock: OwnedMutexGuard<()>,
 }
 
 impl<'a> Control<'a> {
-    /// Of a topic in use, with no change pending.
+    /// Locks the topic, reads its record and finishes any pending change. Fails with `NotFound` if the topic
+    /// is being deleted.
     pub(super) async fn take(
         service: &'a Arc<BrokerService>,
         topic: &'a TopicName,
     ) -> Result<Self, ChangeError> {
-        let mut control = Self::take_as_it_is(service, topic).await?;
+        let mut control = Self::take_without_resuming(service, topic).await?;
         if control.record.deleted {
             return Err(LoadError::NotFound(topic.clone()).into());
         }
@@ -57,46 +60,49 @@ impl<'a> Control<'a> {
         Ok(control)
     }
 
-    pub(super) async fn take_as_it_is(
+    pub(super) async fn take_without_resuming(
         service: &'a Arc<BrokerService>,
         topic: &'a TopicName,
     ) -> Result<Self, ChangeError> {
-        let _turn = service.scalable.turns.wait(topic).await;
+        let _lock = service.scalable.locks.wait(topic).await;
         let found = service.store.scalable(topic).await?;
         let (record, version) = found.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
-        Ok(Control { service, topic, record, version, _turn })
+        Ok(Control { service, topic, record, version, _lock })
     }
 
-    /// Fails if another broker has written the record since this turn began.
+    /// Writes the record. Fails if another broker has written it since it was read.
     pub(super) async fn write(&mut self) -> Result<(), StoreError> {
         self.version = self.service.store.replace_scalable(self.topic, &self.record, self.version).await?;
-        // Sooner than the store's watch tells: producers wait for it.
+        // Local followers are notified directly, because producers wait for the new layout and the store's
+        // watch is slower.
         self.service.scalable.feeds.note_changed(self.topic);
         Ok(())
     }
 
-    /// Gives an order to every segment of the layout.
+    /// Sends an order to every segment of the layout, and returns the responses.
     pub(super) async fn order_all<T: DeserializeOwned>(&self, order: Order) -> Result<Vec<T>, ChangeError> {
         order_all(self.service, self.record.layout.names(self.topic), &order).await
     }
 
-    /// Deletes what the record lists for it.
+    /// Deletes the segments that the record lists as leftovers.
     pub(super) async fn delete_leftovers(&mut self) -> Result<(), ChangeError> {
         if self.record.leftovers.is_empty() {
             return Ok(());
         }
-        // An earlier controller may still be about to use them: this makes its next write fail.
+        // A previous controller may be about to use these segments. This write makes its next compare-and-set
+        // fail.
         self.write().await?;
         let names = self.record.leftovers.drain(..).filter_map(|name| name.parse().ok()).collect();
         order_all::<()>(self.service, names, &Order::Delete).await?;
         Ok(self.write().await?)
     }
 
-    /// Deletes the topic with all that it has. Once the record says so, whoever controls the topic goes on with it.
+    /// Deletes the topic with its segments, schemas and policies. Once the record is marked as deleted, any
+    /// controller of the topic continues the deletion.
     pub(super) async fn delete(mut self, force: bool) -> Result<(), ChangeError> {
         if !self.record.deleted && !force && self.order_all(Order::IsUsed).await?.contains(&true) {
-            let reason =
-                "topic has producers or consumers connected; `stats` shows them: close them, or use --force";
+            let reason = "topic has producers or consumers connected; list them with `stats` and close them, or use \
+                 --force";
             return Err(TopicError::InUse(reason.into()).into());
         }
         let Record { layout, pending, leftovers, deleted, .. } = &mut self.record;
@@ -106,7 +112,7 @@ impl<'a> Control<'a> {
         self.write().await?;
         self.order_all::<()>(Order::Delete).await?;
         self.delete_leftovers().await?;
-        // Before the record, without which a second try would find nothing to do.
+        // The record is deleted last, because a retry would find nothing to do without it.
         let unchanged =
             Op::Check { key: layout::scalable_topic(self.topic), expect: Expect::Version(self.version) };
         self.service.remove_belongings(&Target::Topic(self.topic.whole()), Mode::Forced, &unchanged).await?;

@@ -1,6 +1,7 @@
-//! A topic's layout for those who follow it, on any broker: that of its record, or else that of the regular topic of its name.
+//! Streams a topic's layout to followers on any broker. The layout comes from the scalable topic's record or,
+//! without a record, from the regular topic of the same name.
 //!
-//! One watch of the store serves all topics, and all followers of one topic share each reading of its record.
+//! One metadata watch serves all topics, and all followers of a topic share each read of its record.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -15,35 +16,36 @@ use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::growth::Growth;
+use super::growth::PartitionWatch;
 use crate::namespace::{LoadError, StoreError, scalable_topic_of};
 use crate::scalable::{Layout, Properties};
 use crate::service::BrokerService;
 
-/// After a failed read. Until then followers keep the layout that they have.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Delay before a failed read is retried. Followers keep their current layout in the meantime.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// A layout, and which topic of its name it is of: when that was created, or `None` for a regular one.
-type Found = (Arc<Layout>, Option<u64>);
+/// A layout and its topic's creation time, which distinguishes topics of the same name. The time is `None`
+/// for a regular topic.
+type TopicLayout = (Arc<Layout>, Option<u64>);
 
-/// What is followed on this broker.
+/// The scalable topics and namespaces that clients of this broker follow.
 #[derive(Default)]
 pub struct Feeds {
-    topics: Shared<TopicName, Followed>,
-    /// For the lists of their topics.
-    namespaces: Shared<NamespaceName, Changes>,
+    topics: WeakMap<TopicName, FollowedTopic>,
+    /// The change counters for each namespace's list of scalable topics.
+    namespaces: WeakMap<NamespaceName, Changes>,
 }
 
-/// Values that live as long as somebody holds them.
-struct Shared<K, V>(Mutex<HashMap<K, Weak<V>>>);
+/// A map of weak references. Each value lives as long as a caller holds it.
+struct WeakMap<K, V>(Mutex<HashMap<K, Weak<V>>>);
 
-impl<K, V> Default for Shared<K, V> {
+impl<K, V> Default for WeakMap<K, V> {
     fn default() -> Self {
-        Shared(Mutex::default())
+        WeakMap(Mutex::default())
     }
 }
 
-impl<K: Clone + Eq + Hash, V: Default> Shared<K, V> {
+impl<K: Clone + Eq + Hash, V: Default> WeakMap<K, V> {
     fn all(&self) -> MutexGuard<'_, HashMap<K, Weak<V>>> {
         self.0.lock()
     }
@@ -54,7 +56,7 @@ impl<K: Clone + Eq + Hash, V: Default> Shared<K, V> {
 
     fn hold(&self, key: &K) -> Arc<V> {
         let mut all = self.all();
-        // Before the map would grow.
+        // Dead entries are removed only when the map would otherwise grow.
         if all.len() == all.capacity() {
             all.retain(|_, value| value.strong_count() > 0);
         }
@@ -64,7 +66,7 @@ impl<K: Clone + Eq + Hash, V: Default> Shared<K, V> {
     }
 }
 
-/// How often something may have changed.
+/// A counter of possible changes that callers can wait on.
 #[derive(Default)]
 pub struct Changes(watch::Sender<u64>);
 
@@ -77,28 +79,30 @@ impl Changes {
         self.0.send_modify(|count| *count += 1);
     }
 
-    /// Resolves when the count is another one. Cancel-safe.
+    /// Resolves when the counter differs from `count`. Cancel-safe.
     pub async fn since(&self, count: u64) {
-        // Fails only when the sender is gone, which `self` keeps.
+        // Waiting cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|now| *now != count).await;
     }
 }
 
 #[derive(Default)]
-struct Followed {
+struct FollowedTopic {
     changes: Changes,
-    /// What was read last, and after how many changes. Locked for a reading, so that none overtakes another.
-    last: tokio::sync::Mutex<Option<(u64, Option<Found>)>>,
+    /// The last layout that was read, with the change count at that time. The lock is held during a read, so
+    /// that an older result cannot overwrite a newer one.
+    last: tokio::sync::Mutex<Option<(u64, Option<TopicLayout>)>>,
 }
 
-impl Followed {
-    /// The layout in the topic's record. `fresh`: the watch may not have told of the last change yet.
+impl FollowedTopic {
+    /// Returns the layout in the topic's record. `fresh` bypasses the cache, because the watch may not have
+    /// reported the latest change yet.
     async fn read(
         &self,
         service: &BrokerService,
         topic: &TopicName,
         fresh: bool,
-    ) -> Result<Option<Found>, StoreError> {
+    ) -> Result<Option<TopicLayout>, StoreError> {
         let mut last = self.last.lock().await;
         let count = self.changes.count();
         if let Some((_, found)) = last.as_ref().filter(|(read_after, _)| *read_after == count && !fresh) {
@@ -106,8 +110,8 @@ impl Followed {
         }
         let record = service.store.scalable_in_use(topic).await?;
         if record.as_ref().is_some_and(|record| fresh && record.pending.is_some()) {
-            // Its controller may have died in the middle, and this broker be the next one.
-            service.scalable.wanted.add(topic);
+            // The controller may have crashed during the change, and this broker may be its successor.
+            service.scalable.review_requests.add(topic);
         }
         let found = record.map(|record| (Arc::new(record.layout), Some(record.created_ms)));
         *last = Some((count, found.clone()));
@@ -120,7 +124,8 @@ impl Feeds {
         self.topics.get(topic).inspect(|followed| followed.changes.note());
     }
 
-    /// Counts the scalable topics that are created and deleted in a namespace, while it is held.
+    /// Returns a counter of the creations and deletions of scalable topics in a namespace. It counts for as
+    /// long as the caller holds it.
     pub fn of_namespace(&self, namespace: &NamespaceName) -> Arc<Changes> {
         self.namespaces.hold(namespace)
     }
@@ -131,11 +136,12 @@ impl Feeds {
     }
 }
 
-/// Tells followers and the keeper of what any broker writes, from this call on and until `stop` is given.
+/// Watches the records of scalable topics, and notifies layout followers and the review scheduler of changes
+/// by any broker. The watch starts with this call and runs until `stop` is signalled.
 pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<Output = ()> + Send {
     let mut watch = service.metadata.watch(layout::SCALABLE_TOPICS);
     async move {
-        let (feeds, wanted) = (&service.scalable.feeds, &service.scalable.wanted);
+        let (feeds, review_requests) = (&service.scalable.feeds, &service.scalable.review_requests);
         loop {
             let event = tokio::select! {
                 () = stop.given() => return,
@@ -147,7 +153,7 @@ pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<
                 Some(WatchEvent::Deleted { key }) => (key, true),
                 Some(WatchEvent::Resync) => {
                     feeds.note_all();
-                    wanted.add_all();
+                    review_requests.add_all();
                     continue;
                 }
             };
@@ -158,26 +164,27 @@ pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<
                 .get(topic.namespace())
                 .filter(|_| is_listed_anew)
                 .inspect(|changes| changes.note());
-            wanted.add(&topic);
+            review_requests.add(&topic);
         }
     }
 }
 
-/// One follower's view of a topic.
+/// One follower's subscription to a topic's layout.
 pub struct LayoutFeed {
     service: Arc<BrokerService>,
     topic: TopicName,
-    found: Found,
-    followed: Arc<Followed>,
-    /// The changes that `found` takes account of.
+    found: TopicLayout,
+    followed: Arc<FollowedTopic>,
+    /// The change count that `found` reflects.
     seen: u64,
-    /// While it is a partitioned topic.
-    growth: Option<Growth>,
+    /// The watch for added partitions. It is set only while the topic is a regular partitioned topic.
+    growth: Option<PartitionWatch>,
 }
 
 impl LayoutFeed {
-    /// `name` is `topic://…` or `persistent://…`, and finds a topic of either kind. With `create`, a missing one may come to be, of
-    /// the kind that is named.
+    /// Starts following a topic's layout. `name` is `topic://…` or `persistent://…`, and either form finds a
+    /// scalable or a regular topic. With `create`, a missing topic may be auto-created as the kind that
+    /// `name` indicates.
     #[magnetar_common::boxed]
     pub async fn open(
         service: &Arc<BrokerService>,
@@ -201,15 +208,16 @@ impl LayoutFeed {
         let (regular, is_scalable) = (name.whole(), name.form() == Form::Scalable);
         match service.topics.partitions_for_use(&regular, create && !is_scalable).await {
             Ok(partitions) => {
-                let growth =
-                    OptionFuture::from((partitions > 0).then(|| Growth::of(service, regular, partitions)));
+                let growth = OptionFuture::from(
+                    (partitions > 0).then(|| PartitionWatch::of(service, regular, partitions)),
+                );
                 let layout = Layout::of_regular(partitions, service.clock.unix_ms());
                 Ok(feed((Arc::new(layout), None), growth.await.transpose()?))
             }
             Err(LoadError::NotFound(_)) => {
                 if create && service.topics.first_use(&regular).await?.is_some() {
                     match super::create(service, &topic, 1, Properties::new()).await {
-                        // Another client was faster.
+                        // `Exists` means that another client created the topic first.
                         Ok(()) | Err(LoadError::Store(StoreError::Exists(_))) => {}
                         Err(error) => return Err(error),
                     }
@@ -221,7 +229,7 @@ impl LayoutFeed {
         }
     }
 
-    /// As `topic://…`, whatever its kind.
+    /// Returns the topic's name in the form `topic://…`, even for a regular topic.
     pub fn topic(&self) -> &TopicName {
         &self.topic
     }
@@ -234,7 +242,8 @@ impl LayoutFeed {
         self.found.1.is_some()
     }
 
-    /// Resolves when there is another layout. True: it is of another topic, as the one before was deleted. Cancel-safe.
+    /// Waits for a new layout. Returns true if the topic was deleted and the layout belongs to a new topic of
+    /// the same name. Cancel-safe.
     pub async fn changed(&mut self) -> bool {
         loop {
             let grown = OptionFuture::from(self.growth.as_mut().map(|growth| growth.next(&self.service)));
@@ -248,16 +257,17 @@ impl LayoutFeed {
             let count = self.followed.changes.count();
             let read = self.followed.read(&self.service, &self.topic, false).await;
             let Ok(found) = read else {
-                self.service.clock.sleep(RETRY_AFTER).await;
+                self.service.clock.sleep(RETRY_DELAY).await;
                 continue;
             };
             self.seen = count;
-            let is_new =
-                |(layout, created): &Found| (layout.epoch, *created) != (self.found.0.epoch, self.found.1);
+            let is_new = |(layout, created): &TopicLayout| {
+                (layout.epoch, *created) != (self.found.0.epoch, self.found.1)
+            };
             if let Some(found) = found.filter(is_new) {
-                let is_another = self.found.1.is_some_and(|created| Some(created) != found.1);
+                let is_recreated = self.found.1.is_some_and(|created| Some(created) != found.1);
                 (self.found, self.growth) = (found, None);
-                return is_another;
+                return is_recreated;
             }
         }
     }

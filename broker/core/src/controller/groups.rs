@@ -1,7 +1,8 @@
-//! The groups of consumers whose topics this broker controls: a task for each, as long as it has members.
+//! Runs the consumer groups of the scalable topics that this broker controls. Each group has a task for as
+//! long as it has members.
 //!
-//! The task feeds a [`Group`] with members, layouts and the segments that their brokers report as drained. Nothing of it is stored:
-//! the next controller learns it again from the members and the cursors.
+//! The task feeds a [`Group`] with membership changes, layouts and the segments that their owners report as
+//! drained. None of this state is stored: the next controller rebuilds it from the members and the cursors.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -19,37 +20,40 @@ use crate::namespace::Asked;
 use crate::scalable::{Assignment, Group, Progress, Reading};
 use crate::service::BrokerService;
 
-/// How often a cluster's broker looks whether it still controls the topics of its groups.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Interval at which a broker in a cluster checks whether it still controls the topic of a group.
+const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// After a segment's broker has not said whether it is drained.
-const ASK_AFTER: Duration = Duration::from_millis(200);
+/// Delay before a segment's owner is asked again, after it failed to report whether the segment is drained.
+const PROGRESS_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// For how long a consumer may be [`Progress::Silent`]: twice as long each time, as it may only be slow.
-const SILENCE: Duration = Duration::from_secs(1);
-const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Initial time without an acknowledgement after which a consumer counts as [`Progress::Silent`]. It doubles
+/// each time, because the consumer may just be slow.
+const SILENCE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// For how long its segment is taken from it then: the client must not pass over that news for the next.
-const WITHHELD: Duration = Duration::from_millis(200);
+/// How long a segment is withheld from a silent consumer. The client must see the revocation before the next
+/// assignment replaces it.
+const WITHHOLD_DURATION: Duration = Duration::from_millis(200);
 
-/// By topic, and by subscription and kind: consumers of the two kinds do not share segments.
+/// The groups by topic, and then by subscription and consumer kind. Stream and checkpoint consumers form
+/// separate groups.
 type Table = HashMap<TopicName, HashMap<(String, Reading), Entry>>;
 
 #[derive(Default)]
 pub struct Groups(Mutex<Table>);
 
 struct Entry {
-    /// The task ends when this is dropped.
+    /// The channel to the group's task. The task ends when this sender is dropped.
     events: mpsc::UnboundedSender<Event>,
     members: usize,
 }
 
-/// What a member is told last.
+/// The latest notification from a consumer group to one of its members.
 #[derive(Clone, Debug)]
 pub enum Told {
     Nothing,
     Segments(Assignment),
-    /// Another broker controls the topic: it must ask that one.
+    /// Another broker controls the topic, so the member must register with that broker.
     Moved,
 }
 
@@ -68,30 +72,30 @@ enum Event {
     ForgetProgress,
 }
 
-/// Ends when dropped.
+/// A consumer's membership in a group. Dropping it leaves the group.
 pub struct Membership {
     service: Arc<BrokerService>,
     topic: TopicName,
     key: (String, Reading),
     name: String,
     address: Address,
-    told: watch::Receiver<Told>,
+    updates: watch::Receiver<Told>,
 }
 
 impl Groups {
-    /// Of those that stream with a subscription, whether there are any.
+    /// Returns whether any stream consumer is connected to the subscription.
     pub(super) fn streams(&self, topic: &TopicName, subscription: &str) -> bool {
         let key = (subscription.to_owned(), Reading::Stream);
         self.table().get(topic).is_some_and(|groups| groups.contains_key(&key))
     }
 
-    /// The members of a topic's largest group.
+    /// Returns the number of members in the topic's largest group.
     pub(super) fn largest(&self, topic: &TopicName) -> usize {
         let table = self.table();
         table.get(topic).into_iter().flatten().map(|(_, entry)| entry.members).max().unwrap_or(0)
     }
 
-    /// The subscription's cursors have been moved or deleted.
+    /// Resets the group's record of drained segments, after the subscription's cursors were moved or deleted.
     pub(super) fn forget_progress(&self, topic: &TopicName, subscription: &str) {
         let key = (subscription.to_owned(), Reading::Stream);
         if let Some(entry) = self.table().get(topic).and_then(|groups| groups.get(&key)) {
@@ -110,7 +114,8 @@ impl Groups {
 }
 
 impl Membership {
-    /// The first member's feed becomes the group's.
+    /// Joins a consumer group, and starts the group's task if this is its first member. The task uses that
+    /// member's `feed`.
     pub fn new(
         service: &Arc<BrokerService>,
         feed: LayoutFeed,
@@ -120,7 +125,7 @@ impl Membership {
     ) -> Self {
         let (topic, key, is_scalable) =
             (feed.topic().clone(), (subscription.to_owned(), reading), feed.is_scalable());
-        let (sender, told) = watch::channel(Told::Nothing);
+        let (sender, updates) = watch::channel(Told::Nothing);
         let address = Address(sender);
         let mut table = service.scalable.groups.table();
         let entry = table.entry(topic.clone()).or_default().entry(key.clone()).or_insert_with(|| {
@@ -133,20 +138,21 @@ impl Membership {
             address.0.send_replace(Told::Moved);
         }
         if is_scalable && entry.members > 1 {
-            service.scalable.wanted.add(&topic);
+            service.scalable.review_requests.add(&topic);
         }
-        Membership { service: Arc::clone(service), topic, key, name: name.to_owned(), address, told }
+        Membership { service: Arc::clone(service), topic, key, name: name.to_owned(), address, updates }
     }
 
     pub fn topic(&self) -> &TopicName {
         &self.topic
     }
 
-    /// What it has not heard yet; what was told in between is passed over. Cancel-safe.
+    /// Waits for the next notification and returns the latest one. Intermediate notifications are skipped.
+    /// Cancel-safe.
     pub async fn next(&mut self) -> Told {
-        // Fails only when the sender is gone, which `self` keeps.
-        let _ = self.told.changed().await;
-        self.told.borrow_and_update().clone()
+        // Waiting cannot fail, because `self` holds the sender.
+        let _ = self.updates.changed().await;
+        self.updates.borrow_and_update().clone()
     }
 }
 
@@ -155,7 +161,7 @@ impl Drop for Membership {
         let mut table = self.service.scalable.groups.table();
         let Some(groups) = table.get_mut(&self.topic) else { return };
         let Some(entry) = groups.get_mut(&self.key) else { return };
-        // The group may have moved.
+        // The task may have ended because the topic moved to another broker.
         let _ = entry.events.send(Event::Leave(std::mem::take(&mut self.name), self.address.clone()));
         entry.members -= 1;
         groups.retain(|_, entry| entry.members > 0);
@@ -173,45 +179,46 @@ async fn run(
 ) {
     let topic = feed.topic().clone();
     let mut group = Group::new(Arc::clone(feed.layout()), reading);
-    let (mut looks, mut looked_at) = (FuturesUnordered::new(), HashSet::new());
+    let (mut checks, mut being_checked) = (FuturesUnordered::new(), HashSet::new());
     let mut silences: HashMap<u64, Duration> = HashMap::new();
     let mut moved = std::pin::pin!(moved_away(&service, &topic));
     loop {
-        let is_void = tokio::select! {
+        let is_progress_stale = tokio::select! {
             event = events.recv() => match event {
                 None => return,
                 Some(event) => on_event(&mut group, event),
             },
-            is_another = feed.changed() => {
+            is_recreated = feed.changed() => {
                 group.on_layout(Arc::clone(feed.layout()));
-                is_another
+                is_recreated
             }
-            Some((id, progress)) = looks.next() => {
-                looked_at.remove(&id);
+            Some((id, progress)) = checks.next() => {
+                being_checked.remove(&id);
                 match progress {
                     Progress::Unread => {}
-                    Progress::Silent => _ = silences.insert(id, SILENCE_MAX.min(*silences.get(&id).unwrap_or(&SILENCE) * 2)),
+                    Progress::Silent => _ = silences.insert(id, SILENCE_TIMEOUT_MAX.min(*silences.get(&id).unwrap_or(&SILENCE_TIMEOUT_MIN) * 2)),
                     Progress::Drained => _ = silences.remove(&id),
                 }
-                group.on_looked(id, progress);
+                group.on_progress(id, progress);
                 false
             }
             () = &mut moved => break,
         };
-        if is_void {
+        if is_progress_stale {
             group.forget_progress();
-            looks.clear();
-            looked_at.clear();
+            checks.clear();
+            being_checked.clear();
         }
-        for (id, known) in group.awaited().filter(|(id, _)| looked_at.insert(*id)) {
+        for (id, known) in group.awaited().filter(|(id, _)| being_checked.insert(*id)) {
             let name = group.layout().get(id).map(|segment| group.layout().name_of(&topic, segment));
-            let silence = *silences.get(&id).unwrap_or(&SILENCE);
-            let look = |name| {
-                look(&service, name, &subscription, known, silence).map(move |progress| (id, progress))
+            let silence = *silences.get(&id).unwrap_or(&SILENCE_TIMEOUT_MIN);
+            let check_progress = |name| {
+                check_progress(&service, name, &subscription, known, silence)
+                    .map(move |progress| (id, progress))
             };
-            looks.extend(name.map(look));
+            checks.extend(name.map(check_progress));
         }
-        for (address, assignment) in group.take_news() {
+        for (address, assignment) in group.take_assignments() {
             address.0.send_replace(Told::Segments(assignment));
         }
     }
@@ -222,7 +229,7 @@ async fn run(
     group.addresses().for_each(|address| drop(address.0.send_replace(Told::Moved)));
 }
 
-/// True: what is known of the subscription's progress is void.
+/// Applies an event to the group. Returns true if the subscription's known progress must be discarded.
 fn on_event(group: &mut Group<Address>, event: Event) -> bool {
     match &event {
         Event::Join(name, address) => group.join(name, address.clone()),
@@ -232,8 +239,9 @@ fn on_event(group: &mut Group<Address>, event: Event) -> bool {
     matches!(event, Event::ForgetProgress)
 }
 
-/// What follows on what is known of a segment. The first look waits for nothing. Without an answer it is unread.
-async fn look(
+/// Returns the subscription's next progress state on a sealed segment, given the `known` state. The first
+/// check of a segment returns without waiting. If the owner does not respond, the segment counts as unread.
+async fn check_progress(
     service: &BrokerService,
     segment: TopicName,
     subscription: &str,
@@ -241,28 +249,29 @@ async fn look(
     silence: Duration,
 ) -> Progress {
     if known == Some(Progress::Silent) {
-        service.clock.sleep(WITHHELD).await;
+        service.clock.sleep(WITHHOLD_DURATION).await;
         return Progress::Unread;
     }
     let ask = Order::Progress { subscription: subscription.to_owned(), silence: known.map(|_| silence) };
     match order(service, &segment, &ask).await {
         Ok(progress) => progress,
         Err(error) => {
-            tracing::debug!(%segment, subscription, %error, "ask whether a segment is drained");
-            service.clock.sleep(ASK_AFTER).await;
+            tracing::debug!(%segment, subscription, %error, "could not check whether the segment is drained; retrying");
+            service.clock.sleep(PROGRESS_RETRY_DELAY).await;
             Progress::Unread
         }
     }
 }
 
-/// Resolves when another broker controls the topic. One that has lost touch with the others goes on.
+/// Resolves when another broker controls the topic. A broker that cannot reach the metadata store keeps
+/// acting as the controller.
 async fn moved_away(service: &BrokerService, topic: &TopicName) {
     let ownership = &service.ownership;
     if !ownership.is_shared() {
         std::future::pending::<()>().await;
     }
     loop {
-        service.clock.sleep(LOOK_EVERY).await;
+        service.clock.sleep(OWNERSHIP_CHECK_INTERVAL).await;
         let moved = !ownership.is_owned(topic)
             && ownership.locate(topic, Asked::default()).await.is_ok()
             && !ownership.is_owned(topic);

@@ -1,4 +1,4 @@
-//! Hears when a partitioned topic gets more partitions.
+//! Detects when partitions are added to a partitioned topic.
 
 use std::time::Duration;
 
@@ -7,34 +7,35 @@ use magnetar_common::topic_name::TopicName;
 use crate::namespace::{StoreError, TopicFeed};
 use crate::service::BrokerService;
 
-/// Partitions are made before the record counts them: it is read again so soon, then later and later, as there may be one
-/// that is never counted.
-const LOOK_AFTER: Duration = Duration::from_millis(50);
-const LOOK_AFTER_MAX: Duration = Duration::from_secs(60);
+/// Initial delay before the partition count is read again. New partitions are created before the record
+/// counts them. The delay doubles, because a partition may never be counted.
+const POLL_DELAY_MIN: Duration = Duration::from_millis(50);
+const POLL_DELAY_MAX: Duration = Duration::from_secs(60);
 
-pub(super) struct Growth {
+pub(super) struct PartitionWatch {
     topic: TopicName,
     partitions: u32,
     feed: TopicFeed,
 }
 
-impl Growth {
-    /// Of a topic with so many partitions, from the moment on when they were counted.
+impl PartitionWatch {
+    /// Starts watching a topic whose partition count was last read as `partitions`. Growth since that read is
+    /// detected too.
     pub(super) async fn of(
         service: &BrokerService,
         topic: TopicName,
         partitions: u32,
     ) -> Result<Self, StoreError> {
-        Ok(Growth { feed: service.feeds.follow(topic.namespace()).await?, topic, partitions })
+        Ok(PartitionWatch { feed: service.feeds.follow(topic.namespace()).await?, topic, partitions })
     }
 
-    /// The next number of partitions. Cancel-safe.
+    /// Waits until the topic has more partitions, and returns the new count. Cancel-safe.
     pub(super) async fn next(&mut self, service: &BrokerService) -> u32 {
-        let mut look_after = LOOK_AFTER;
+        let mut delay = POLL_DELAY_MIN;
         loop {
             if self.feed.topics().binary_search(&self.topic.with_partition(self.partitions)).is_err() {
-                look_after = LOOK_AFTER;
-                // Never, when the store has gone.
+                delay = POLL_DELAY_MIN;
+                // If the metadata store has shut down, the count can never change.
                 if !self.feed.changed().await {
                     std::future::pending::<()>().await;
                 }
@@ -47,11 +48,11 @@ impl Growth {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(topic = %self.topic, %error, "read how many partitions there are")
+                    tracing::debug!(topic = %self.topic, %error, "could not read the topic's partition count; retrying")
                 }
             }
-            service.clock.sleep(look_after).await;
-            look_after = (look_after * 2).min(LOOK_AFTER_MAX);
+            service.clock.sleep(delay).await;
+            delay = (delay * 2).min(POLL_DELAY_MAX);
         }
     }
 }

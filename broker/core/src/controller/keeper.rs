@@ -1,5 +1,6 @@
-//! Has each scalable topic reviewed by its controller when there is reason to: its record has changed, its bundle has come here,
-//! a consumer has joined, or the owner of one of its segments has found it hot. A settled topic is not even remembered.
+//! Schedules the controller's reviews of scalable topics. A topic is reviewed when its record changes, this
+//! broker acquires its bundle, a consumer joins, or a segment's owner reports the segment as hot. Topics that
+//! need no review are not tracked.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -17,40 +18,41 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::requests::{Request, request};
-use super::review::{Notes, review};
+use super::review::{ReviewHistory, review};
 use crate::namespace::StoreError;
 use crate::scalable::Record;
 use crate::service::BrokerService;
 use crate::service::partitions::TOPICS_AT_A_TIME;
 
-/// Between two looks for hot segments, and for bundles that have come here.
-const ROUND: Duration = Duration::from_secs(2);
+/// Interval between checks for hot segments and newly acquired bundles.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Between two reviews of a topic, however often it is wanted.
-const REST: Duration = Duration::from_secs(2);
+/// Minimum interval between two reviews of a topic, however often a review is requested.
+const REVIEW_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
-/// After a review that failed: twice as long each time, within these.
+/// Initial delay before a failed review is retried. It doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// For so long a topic that another broker controls is remembered: its bundle may be on its way here.
-const ELSEWHERE_MAX: Duration = Duration::from_secs(60);
+/// How long a review request is kept for a topic that another broker controls, because its bundle may be
+/// moving to this broker.
+const OWNERSHIP_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// All records are read again this often, for what was missed.
-const ANYWAY_EVERY: Duration = Duration::from_secs(60 * 60);
+/// Interval between full scans of all records, which catch missed changes.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-static UNREVIEWED: Trouble = Trouble::new("look after scalable topics");
+static REVIEW_FAILURES: Trouble = Trouble::new("review scalable topics");
 
-/// Topics that are to be reviewed soon.
+/// The topics for which a review has been requested.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(super) struct ReviewRequests {
     topics: Mutex<HashSet<TopicName>>,
     added: Notify,
-    /// Some may be missing: all records must be read.
+    /// Whether requests may have been missed, so that all records must be scanned.
     is_incomplete: AtomicBool,
 }
 
-impl Wanted {
+impl ReviewRequests {
     pub(super) fn add(&self, topic: &TopicName) {
         self.topics.lock().insert(topic.clone());
         self.added.notify_one();
@@ -65,30 +67,30 @@ impl Wanted {
     }
 }
 
-/// One topic in the keeper's care.
+/// The scheduler's state for one topic.
 #[derive(Default)]
-struct Care {
-    notes: Notes,
-    /// Its place in the queue; `None` while it is being reviewed.
+struct ReviewState {
+    history: ReviewHistory,
+    /// The time for which the topic is queued, or `None` while its review is running.
     queued_at: Option<Duration>,
-    /// Since when a review is due that has not begun.
+    /// The time at which a review became or becomes due, if that review has not started yet.
     due: Option<Duration>,
     not_before: Duration,
     retry_after: Duration,
 }
 
-type Reviewed = (TopicName, Notes, Result<Option<Duration>, ()>);
+type ReviewResult = (TopicName, ReviewHistory, Result<Option<Duration>, ()>);
 
-struct Keeper {
+struct Scheduler {
     service: Arc<BrokerService>,
-    topics: HashMap<TopicName, Care>,
+    topics: HashMap<TopicName, ReviewState>,
     queue: BTreeSet<(Duration, TopicName)>,
-    reviews: JoinSet<Reviewed>,
+    reviews: JoinSet<ReviewResult>,
 }
 
-/// Runs until `stop` is given.
+/// Schedules and runs reviews of scalable topics until `stop` is signalled.
 pub async fn look_after(service: Arc<BrokerService>, stop: Signal) {
-    let keeper = Keeper {
+    let keeper = Scheduler {
         service: Arc::clone(&service),
         topics: HashMap::new(),
         queue: BTreeSet::new(),
@@ -101,12 +103,17 @@ pub async fn look_after(service: Arc<BrokerService>, stop: Signal) {
     }
 }
 
-impl Keeper {
+impl Scheduler {
     async fn run(mut self) {
         let service = Arc::clone(&self.service);
         loop {
             let now = service.clock.now();
-            service.scalable.wanted.take().into_iter().for_each(|topic| self.on_wanted(topic, now));
+            service
+                .scalable
+                .review_requests
+                .take()
+                .into_iter()
+                .for_each(|topic| self.on_requested(topic, now));
             while self.next_at().is_some_and(|at| at <= now)
                 && let Some((_, topic)) = self.queue.pop_first()
             {
@@ -114,29 +121,30 @@ impl Keeper {
             }
             let next = self.next_at();
             tokio::select! {
-                () = service.scalable.wanted.added.notified() => {}
+                () = service.scalable.review_requests.added.notified() => {}
                 () = service.clock.sleep(next.unwrap_or(now).saturating_sub(now)), if next.is_some() => {}
                 Some(Ok(reviewed)) = self.reviews.join_next() => self.on_reviewed(reviewed),
             }
         }
     }
 
-    /// When the next review can begin.
+    /// Returns when the next review can start, or `None` if the queue is empty or the concurrency limit is
+    /// reached.
     fn next_at(&self) -> Option<Duration> {
         self.queue.first().map(|(at, _)| *at).filter(|_| self.reviews.len() < TOPICS_AT_A_TIME)
     }
 
     fn enqueue(&mut self, topic: TopicName, at: Duration) {
-        let care = self.topics.entry(topic.clone()).or_default();
-        let at = at.max(care.not_before);
-        if let Some(before) = care.queued_at.replace(at) {
+        let state = self.topics.entry(topic.clone()).or_default();
+        let at = at.max(state.not_before);
+        if let Some(before) = state.queued_at.replace(at) {
             self.queue.remove(&(before, topic.clone()));
         }
         self.queue.insert((at, topic));
     }
 
-    fn on_wanted(&mut self, topic: TopicName, now: Duration) {
-        let is_being_reviewed = self.topics.get(&topic).is_some_and(|care| care.queued_at.is_none());
+    fn on_requested(&mut self, topic: TopicName, now: Duration) {
+        let is_being_reviewed = self.topics.get(&topic).is_some_and(|state| state.queued_at.is_none());
         self.topics.entry(topic.clone()).or_default().due = Some(now);
         if !is_being_reviewed {
             self.enqueue(topic, now);
@@ -144,59 +152,62 @@ impl Keeper {
     }
 
     fn on_due(&mut self, topic: TopicName, now: Duration) {
-        let Some(care) = self.topics.get_mut(&topic) else { return };
-        match care.due {
+        let Some(state) = self.topics.get_mut(&topic) else { return };
+        match state.due {
             Some(_) if self.service.ownership.is_owned(&topic) => {
-                (care.queued_at, care.due) = (None, None);
-                self.reviews.spawn(run(Arc::clone(&self.service), topic, std::mem::take(&mut care.notes)));
+                (state.queued_at, state.due) = (None, None);
+                self.reviews.spawn(run(Arc::clone(&self.service), topic, std::mem::take(&mut state.history)));
             }
-            Some(due) if now < due + ELSEWHERE_MAX => self.enqueue(topic, now + ROUND),
+            Some(due) if now < due + OWNERSHIP_WAIT_MAX => self.enqueue(topic, now + POLL_INTERVAL),
             _ => drop(self.topics.remove(&topic)),
         }
     }
 
-    fn on_reviewed(&mut self, (topic, notes, outcome): Reviewed) {
-        let (now, Some(care)) = (self.service.clock.now(), self.topics.get_mut(&topic)) else { return };
-        care.notes = notes;
-        care.retry_after =
-            outcome.map_or((care.retry_after * 2).clamp(RETRY_MIN, RETRY_MAX), |_| Duration::ZERO);
-        care.not_before = now + outcome.map_or(care.retry_after, |_| REST);
-        // It may have been wanted again meanwhile. One that needs no review stays until it has rested.
-        care.due = care.due.or(outcome.unwrap_or(Some(Duration::ZERO)).map(|pause| now + pause));
-        let at = care.due.unwrap_or(now);
+    fn on_reviewed(&mut self, (topic, history, outcome): ReviewResult) {
+        let (now, Some(state)) = (self.service.clock.now(), self.topics.get_mut(&topic)) else { return };
+        state.history = history;
+        state.retry_after =
+            outcome.map_or((state.retry_after * 2).clamp(RETRY_MIN, RETRY_MAX), |_| Duration::ZERO);
+        state.not_before = now + outcome.map_or(state.retry_after, |_| REVIEW_INTERVAL_MIN);
+        // Another review may have been requested in the meantime. A topic that needs none stays queued until
+        // its minimum interval has passed.
+        state.due = state.due.or(outcome.unwrap_or(Some(Duration::ZERO)).map(|pause| now + pause));
+        let at = state.due.unwrap_or(now);
         self.enqueue(topic, at);
     }
 }
 
-async fn run(service: Arc<BrokerService>, topic: TopicName, mut notes: Notes) -> Reviewed {
-    let outcome = review(&service, &topic, &mut notes).await;
-    let outcome = outcome.inspect(|_| UNREVIEWED.worked());
-    let outcome = outcome.map_err(|error| UNREVIEWED.failed(service.clock.now(), topic.as_str(), &error));
-    (topic, notes, outcome)
+async fn run(service: Arc<BrokerService>, topic: TopicName, mut history: ReviewHistory) -> ReviewResult {
+    let outcome = review(&service, &topic, &mut history).await;
+    let outcome = outcome.inspect(|_| REVIEW_FAILURES.worked());
+    let outcome =
+        outcome.map_err(|error| REVIEW_FAILURES.failed(service.clock.now(), topic.as_str(), &error));
+    (topic, history, outcome)
 }
 
-/// The reasons that nobody tells of.
+/// Polls for changes that send no notification: newly owned bundles and hot segments.
 async fn find_topics(service: &Arc<BrokerService>) {
     let (mut held, mut read_all_at) = (HashSet::new(), Duration::ZERO);
     loop {
         let now = service.clock.now();
-        let is_missed = service.scalable.wanted.is_incomplete.swap(false, Ordering::Relaxed);
+        let is_missed = service.scalable.review_requests.is_incomplete.swap(false, Ordering::Relaxed);
         if is_missed || now >= read_all_at {
             held.clear();
-            read_all_at = now + ANYWAY_EVERY;
+            read_all_at = now + FULL_SCAN_INTERVAL;
         }
         if let Err(error) = read_new_bundles(service, &mut held).await {
-            UNREVIEWED.failed(now, "their records", &error);
+            REVIEW_FAILURES.failed(now, "the records of scalable topics", &error);
         }
         let segments = service.topics.busy_segments(now);
         stream::iter(segments)
-            .for_each_concurrent(TOPICS_AT_A_TIME, |segment| tell_if_hot(service, segment))
+            .for_each_concurrent(TOPICS_AT_A_TIME, |segment| report_if_hot(service, segment))
             .await;
-        service.clock.sleep(ROUND).await;
+        service.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-/// `known`: the bundles whose topics have been looked for. A broker that is alone has `None` for all.
+/// Requests reviews of the unsettled topics in newly acquired bundles. `known` holds the bundles that were
+/// already scanned. On a standalone broker, a single `None` stands for all bundles.
 async fn read_new_bundles(
     service: &BrokerService,
     known: &mut HashSet<Option<(NamespaceName, BundleRange)>>,
@@ -210,19 +221,19 @@ async fn read_new_bundles(
     for namespace in namespaces {
         let unsettled = |record: &Record| (!record.is_settled()).then_some(());
         let topics = service.store.scan_scalable(namespace, unsettled).await?;
-        topics.keys().for_each(|topic| service.scalable.wanted.add(topic));
+        topics.keys().for_each(|topic| service.scalable.review_requests.add(topic));
     }
     *known = held;
     Ok(())
 }
 
-async fn tell_if_hot(service: &Arc<BrokerService>, segment: Handle) {
+async fn report_if_hot(service: &Arc<BrokerService>, segment: Handle) {
     let (Ok(name), Ok((traffic, policy))) = (segment.name().parse(), segment.traffic().await) else { return };
     let policy = policy.unwrap_or_default();
     if policy.enabled
         && policy.heat(traffic) > 1.0
         && let Err(error) = request(service, &name, Request::Review).await
     {
-        tracing::debug!(segment = segment.name(), %error, "tell the controller of a hot segment");
+        tracing::debug!(segment = segment.name(), %error, "could not report a hot segment to its controller; retrying in the next round");
     }
 }

@@ -1,6 +1,8 @@
-//! A regular topic becomes scalable (PIP-475): it, or each of its partitions, is a sealed segment from then on. No message is copied.
+//! Migrates a regular topic to a scalable topic (PIP-475). The topic, or each of its partitions, becomes a
+//! sealed segment. No message is copied.
 //!
-//! One write decides it: that of the first record, in which the change is pending already.
+//! A single write commits the migration: the scalable topic's first record already lists the change as
+//! pending.
 
 use std::sync::Arc;
 
@@ -17,9 +19,9 @@ use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
 
 /// The property by which Pulsar's V5 client marks its producers and queue consumers on a regular topic.
-const MANAGED: &str = "__pulsar.v5.managed";
+const V5_CLIENT_PROPERTY: &str = "__pulsar.v5.managed";
 
-/// Of a topic's statistics.
+/// The parts of a topic's statistics that a migration needs.
 #[derive(Deserialize)]
 struct Stats {
     publishers: Vec<Client>,
@@ -57,20 +59,22 @@ pub(super) async fn migrate(
     let layout = Layout::of_regular(partitioned.partitions, now_ms);
     let change = layout.migration().map_err(StoreError::Invalid)?;
     store.check_room(topic.namespace(), change.children.len() as u32).await?;
-    // Partitions that were never used cannot be created by their first use once the partitioned topic is gone.
+    // Unused partitions are created now, because they cannot be auto-created once the partitioned topic's
+    // record is gone.
     let open = Order::Open { subscriptions: Subscriptions::new(), start: Start::Earliest, writable: false };
     order_all::<()>(service, layout.names(topic), &open).await?;
     let stats: Vec<Stats> = order_all(service, layout.names(topic), &Order::Stats).await?;
     if stats.iter().any(|stats| stats.kafka.is_some()) {
         return Err(StoreError::Invalid(format!(
-            "Kafka's clients use {regular}, and cannot use a scalable topic"
+            "cannot migrate {regular}: Kafka clients use it, and they do not support scalable topics"
         ))
         .into());
     }
     let classic = stats.iter().map(|stats| classic_clients(service, topic, stats)).sum::<usize>();
     if classic > 0 && !force {
         let reason = format!(
-            "{regular} has {classic} producers or consumers that cannot follow it; move them to the V5 client, or use --force"
+            "{regular} has {classic} producers or consumers that do not support scalable topics; move them \
+             to the V5 client, or use --force"
         );
         return Err(StoreError::Invalid(reason).into());
     }
@@ -83,11 +87,13 @@ pub(super) async fn migrate(
     Control::take(service, topic).await.map(drop)
 }
 
-/// Stream consumers bear no mark, but are members of a group here. Readers cannot be told apart.
+/// Counts the connected producers and consumers that do not use the V5 client. Stream consumers lack the V5
+/// property, but are recognized as members of a group on this broker. Readers are not counted, because their
+/// client cannot be identified.
 fn classic_clients(service: &Arc<BrokerService>, topic: &TopicName, stats: &Stats) -> usize {
     let subscriptions = stats.subscriptions.iter();
     let unknown =
         subscriptions.filter(|(name, of)| of.is_durable && !service.scalable.groups.streams(topic, name));
     let clients = unknown.flat_map(|(_, subscription)| &subscription.consumers).chain(&stats.publishers);
-    clients.filter(|client| !client.metadata.contains_key(MANAGED)).count()
+    clients.filter(|client| !client.metadata.contains_key(V5_CLIENT_PROPERTY)).count()
 }

@@ -1,8 +1,10 @@
-//! Scalable topics at work: their layouts for clients, their changes, their groups of consumers, and what they do by themselves.
+//! Runs scalable topics: serves their layouts to clients, executes splits and merges, manages their consumer
+//! groups, and scales them automatically.
 //!
-//! A topic's controller is the broker that owns the bundle of its name. It takes [`Request`]s one at a time, and gives
-//! `Order`s to the owners of the segments, which are topics like any other. That only one broker is the controller is a matter of
-//! speed: every step is a compare-and-set on the topic's record, and any broker can finish what the record says is pending.
+//! A topic's controller is the broker that owns the bundle of the topic's name. It processes [`Request`]s one
+//! at a time, and sends `Order`s to the owners of the segments, which are ordinary topics. Having a single
+//! controller only improves performance and is not needed for safety: every step is a compare-and-set on the
+//! topic's record, and any broker can finish a change that the record lists as pending.
 
 mod changes;
 mod control;
@@ -31,16 +33,17 @@ use crate::namespace::{LoadError, StoreError};
 use crate::scalable::{Layout, Properties, Record};
 use crate::service::BrokerService;
 
-/// What a broker holds of scalable topics. Of one that nobody uses: nothing.
+/// A broker's in-memory state for scalable topics. An unused topic has no entry.
 #[derive(Default)]
 pub struct Scalable {
     pub feeds: feed::Feeds,
     pub groups: groups::Groups,
-    turns: control::Turns,
-    wanted: keeper::Wanted,
+    locks: control::TopicLocks,
+    review_requests: keeper::ReviewRequests,
 }
 
-/// Writes a new topic's record; the segments appear on first use. Any broker may.
+/// Creates a scalable topic by writing its record. The segments are created on first use. Any broker may call
+/// this.
 #[magnetar_common::boxed]
 pub async fn create(
     service: &BrokerService,
@@ -50,6 +53,6 @@ pub async fn create(
 ) -> Result<(), LoadError> {
     let now_ms = service.clock.unix_ms();
     let layout = Layout::new(segments, now_ms).map_err(StoreError::Invalid)?;
-    service.store.check_room_for(topic, segments).await?;
+    service.store.check_topic_limit_for(topic, segments).await?;
     Ok(service.store.create_scalable(topic, &Record::new(layout, properties, now_ms)).await?)
 }

@@ -1,4 +1,5 @@
-//! What a controller has done to a segment, by the broker that serves it. Every order may be given again.
+//! Defines and executes the orders that a controller sends to the owner of a segment. Every order is
+//! idempotent.
 
 use std::future::ready;
 use std::time::Duration;
@@ -17,48 +18,53 @@ use crate::scalable::{Progress, Subscriptions};
 use crate::service::BrokerService;
 use crate::service::partitions::{ChangeError, TOPICS_AT_A_TIME};
 
-/// For how long [`Order::Progress`] waits: well below what a broker waits for another.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum time that [`Order::Progress`] waits for a segment to drain. It is well below the timeout of calls
+/// between brokers.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause between two looks at whether a segment is drained is a tenth of the time waited, within these.
-const LOOK_AFTER: Duration = Duration::from_millis(3);
-const LOOK_AFTER_MAX: Duration = Duration::from_millis(100);
+/// Minimum delay between checks of whether a segment is drained. The delay is a tenth of the time waited so
+/// far, up to `DRAIN_POLL_MAX`.
+const DRAIN_POLL_MIN: Duration = Duration::from_millis(3);
+const DRAIN_POLL_MAX: Duration = Duration::from_millis(100);
 
-/// Tries, and the pause between them, while a bundle changes hands.
-const TRIES: usize = 3;
-const TRY_AFTER: Duration = Duration::from_millis(50);
+/// Maximum number of attempts to reach a topic's owner while its bundle is moving.
+const ATTEMPTS: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Where a new subscription begins.
+/// The start position of a new subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {
     Earliest,
     Latest,
 }
 
-/// With what each is answered, if with anything.
+/// A request from the controller to a segment's owner. Each variant documents its reply, if it has one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Order {
-    /// Creates the segment and the subscriptions that it lacks. `writable`: with a ledger for its first producer.
+    /// Creates the segment and its missing subscriptions. With `writable`, also opens a ledger for the first
+    /// producer.
     Open {
         subscriptions: Subscriptions,
         start: Start,
         writable: bool,
     },
-    /// It takes no more messages. Its durable [`Subscriptions`].
+    /// Stops the segment from accepting messages. Replies with its durable [`Subscriptions`].
     Seal,
-    /// [`Traffic`]; none while it is not in memory.
+    /// Replies with the segment's [`Traffic`], which is zero while the segment is not loaded.
     Traffic,
-    /// Whether producers or consumers are connected.
+    /// Replies with whether producers or consumers are connected.
     IsUsed,
-    /// The subscription's [`Progress`] with the sealed segment. With `silence` the answer waits for some time, until the segment
-    /// is drained or its consumer has been silent for so long.
+    /// Replies with the subscription's [`Progress`] on the sealed segment. With `silence`, the reply waits
+    /// for a limited time until the segment is drained or its consumer has acknowledged nothing for that
+    /// long.
     Progress {
         subscription: String,
         silence: Option<Duration>,
     },
-    /// Whether nobody needs it any more.
+    /// Replies with whether the segment is fully consumed and unused, so that it can be deleted.
     Spent,
-    /// As the REST shows them; `null` if it was never used.
+    /// Replies with the segment's statistics in the REST API's format, or `null` if the segment was never
+    /// used.
     Stats,
     Unsubscribe {
         subscription: String,
@@ -68,15 +74,15 @@ pub enum Order {
         subscription: String,
         unix_ms: u64,
     },
-    /// `None`: of every subscription.
+    /// Clears the backlog of one subscription, or of all subscriptions if `subscription` is `None`.
     SkipAll {
         subscription: Option<String>,
     },
-    /// Its policies and schemas stay: they are the whole topic's.
+    /// Deletes the segment. Policies and schemas are kept, because they belong to the whole topic.
     Delete,
 }
 
-/// Has the segment's broker carry the order out.
+/// Sends an order to the segment's owner, and returns the reply.
 pub async fn order<T: DeserializeOwned>(
     service: &BrokerService,
     segment: &TopicName,
@@ -86,7 +92,7 @@ pub async fn order<T: DeserializeOwned>(
     Ok(serde_json::from_value(answer)?)
 }
 
-/// The same for several, with the answers in their order.
+/// Sends an order to the owners of several segments, and returns the replies in the order of `segments`.
 pub async fn order_all<T: DeserializeOwned>(
     service: &BrokerService,
     segments: Vec<TopicName>,
@@ -96,7 +102,8 @@ pub async fn order_all<T: DeserializeOwned>(
     stream::iter(segments).map(one).buffered(TOPICS_AT_A_TIME).try_collect().await
 }
 
-/// Runs `here` if this broker owns the topic; else the owner does the same for `body`, which it gets at `path`.
+/// Runs `here` if this broker owns the topic, and otherwise posts `body` to `path` on the owner. Retries
+/// while the topic's bundle is moving.
 pub(super) async fn at_owner<F: Future<Output = Result<Value, ChangeError>>>(
     service: &BrokerService,
     topic: &TopicName,
@@ -115,16 +122,16 @@ pub(super) async fn at_owner<F: Future<Output = Result<Value, ChangeError>>>(
             answer => Err(ChangeError::Refused(answer)),
         }
     };
-    for _ in 1..TRIES {
+    for _ in 1..ATTEMPTS {
         match once().await {
-            Err(error) if error.has_moved() => service.clock.sleep(TRY_AFTER).await,
+            Err(error) if error.has_moved() => service.clock.sleep(RETRY_DELAY).await,
             outcome => return outcome,
         }
     }
     once().await
 }
 
-/// For a segment that this broker serves.
+/// Executes an order on a segment that this broker serves, and returns the reply.
 #[magnetar_common::boxed]
 pub async fn carry_out(
     service: &BrokerService,
@@ -202,7 +209,8 @@ async fn seal(handle: &Handle) -> Result<Subscriptions, TopicError> {
     Ok(durable.map(|(name, stats)| (name, stats.subscription_properties)).collect())
 }
 
-/// The messages of the segment's children wait for this, mostly for milliseconds.
+/// Returns the subscription's progress on a sealed segment, optionally waiting for it to drain. Delivery from
+/// the segment's children waits for this, usually for milliseconds.
 async fn progress(
     service: &BrokerService,
     handle: &Handle,
@@ -215,17 +223,17 @@ async fn progress(
             return Ok(Progress::Drained);
         }
         let waited = service.clock.now().saturating_sub(began);
-        if silence.is_none() || waited >= DRAIN_PATIENCE {
+        if silence.is_none() || waited >= DRAIN_TIMEOUT {
             return Ok(Progress::Unread);
         }
         if handle.silent_for(subscription).await? >= silence {
             return Ok(Progress::Silent);
         }
-        service.clock.sleep((waited / 10).clamp(LOOK_AFTER, LOOK_AFTER_MAX)).await;
+        service.clock.sleep((waited / 10).clamp(DRAIN_POLL_MIN, DRAIN_POLL_MAX)).await;
     }
 }
 
-/// A segment without the subscription is as wanted.
+/// Executes an unsubscribe, seek or skip order. A missing subscription counts as success.
 async fn change_subscription(handle: &Handle, order: &Order) -> Result<(), TopicError> {
     let changed = match order {
         Order::Unsubscribe { subscription, force } => handle.delete_subscription(subscription, *force).await,

@@ -1,5 +1,6 @@
-//! Where the children of a change by load will be served. A segment's name decides its bundle and its id is free, so ids are
-//! passed over until the name falls to the broker that has the fewest of the topic's segments. No bundle has to move.
+//! Chooses the brokers for the child segments of an automatic split or merge. A segment's name determines its
+//! bundle, and its id can be chosen freely. Ids are therefore skipped until the name hashes to the broker
+//! with the fewest of the topic's segments, so no bundle has to move.
 
 use std::collections::HashMap;
 
@@ -11,13 +12,13 @@ use crate::namespace::StoreError;
 use crate::scalable::{Change, Segment};
 use crate::service::BrokerService;
 
-/// Ids tried for a child.
+/// Number of ids that are tried for each child segment.
 const CANDIDATES: u64 = 32;
 
 struct Places<'a> {
     service: &'a BrokerService,
     bundles: Bundles,
-    /// `None`: no broker can serve it now.
+    /// The owner of each bundle that was looked up, or `None` if no broker can serve the bundle now.
     owners: HashMap<BundleRange, Option<String>>,
 }
 
@@ -36,7 +37,8 @@ impl Places<'_> {
 }
 
 impl Control<'_> {
-    /// Gives the children other ids. Among one broker's bundles they spread too, so that the balancer can part them.
+    /// Reassigns the children's ids to spread the segments across brokers. Segments are also spread across
+    /// each broker's bundles, so that the load balancer can separate them.
     pub(super) async fn place(&self, change: &mut Change) -> Result<(), StoreError> {
         let Some(cluster) = &self.service.cluster else { return Ok(()) };
         let bundles = cluster.boundaries().get(self.topic.namespace()).await?.bundles;

@@ -1,4 +1,5 @@
-//! What a topic's controller is asked for, by the REST, by consumers and by the owners of segments.
+//! Defines and handles the requests that the REST API, consumers and segment owners send to a scalable
+//! topic's controller.
 
 use std::sync::Arc;
 
@@ -17,15 +18,16 @@ use crate::service::partitions::ChangeError;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     Change(Step),
-    /// Makes the regular topic of its name scalable. `force`: although clients are connected that cannot follow.
+    /// Migrates the regular topic of the same name to a scalable topic. With `force`, proceeds even if
+    /// connected clients do not support scalable topics.
     Migrate {
         force: bool,
     },
-    /// `force`: although clients are connected.
+    /// Deletes the topic. With `force`, proceeds even if clients are connected.
     Delete {
         force: bool,
     },
-    /// One that exists is fine.
+    /// Creates a subscription on every segment. Succeeds if the subscription already exists.
     Subscribe {
         name: String,
         start: Start,
@@ -39,15 +41,15 @@ pub enum Request {
         name: String,
         unix_ms: u64,
     },
-    /// `None`: of every subscription.
+    /// Clears the backlog of one subscription, or of all subscriptions if `name` is `None`.
     SkipAll {
         name: Option<String>,
     },
-    /// One of its segments is hot.
+    /// Requests a review of the topic, because one of its segments is hot.
     Review,
 }
 
-/// Has the controller of the scalable topic that a name is of do it.
+/// Sends a request to a scalable topic's controller. `topic` may name the topic or one of its segments.
 #[magnetar_common::boxed]
 pub async fn request(
     service: &Arc<BrokerService>,
@@ -59,7 +61,7 @@ pub async fn request(
     at_owner(service, &topic, "requests", &request, here).await.map(drop)
 }
 
-/// For a topic that this broker controls.
+/// Handles a request for a topic that this broker controls.
 #[magnetar_common::boxed]
 pub async fn serve(
     service: &Arc<BrokerService>,
@@ -77,7 +79,9 @@ pub async fn serve(
             control.change(change).await
         }
         Request::Migrate { force } => migrate(service, topic, force).await,
-        Request::Delete { force } => Control::take_as_it_is(service, topic).await?.delete(force).await,
+        Request::Delete { force } => {
+            Control::take_without_resuming(service, topic).await?.delete(force).await
+        }
         Request::Subscribe { name, start, properties } => {
             control().await?.subscribe(name, start, properties).await
         }
@@ -85,7 +89,7 @@ pub async fn serve(
         Request::Seek { name, unix_ms } => control().await?.seek(name, unix_ms).await,
         Request::SkipAll { name } => control().await?.skip_all(name).await,
         Request::Review => {
-            service.scalable.wanted.add(topic);
+            service.scalable.review_requests.add(topic);
             Ok(())
         }
     }

@@ -1,4 +1,5 @@
-//! A controller's look at one topic: it finishes what was begun, splits and merges by load, and lets sealed segments go.
+//! Reviews one scalable topic: finishes interrupted changes, splits and merges segments by load, and deletes
+//! sealed segments that have expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,34 +18,38 @@ use crate::scalable::{Layout, Scaler, Segment};
 use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
 
-/// Between two looks at a topic that may have to be merged: a tenth of its window for merges, within these.
+/// Minimum interval between reviews of a topic that may need a merge. The interval is a tenth of the topic's
+/// merge window, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Asking a sealed segment loads it. After each time in vain the next is later, up to this; and its retention may be changed.
+/// Maximum interval between attempts to delete sealed segments. Checking a sealed segment loads it, so the
+/// interval doubles after each unsuccessful attempt. The cap also ensures that retention changes are noticed.
 const COLLECT_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// Segments that leave in one turn: others wait for it.
+/// Maximum number of segments that are deleted under one lock of the topic, because other requests wait for
+/// that lock.
 const COLLECTED_MAX: usize = 64;
 
-/// What is remembered from one look to the next.
+/// The state that is carried from one review of a topic to the next.
 #[derive(Default)]
-pub(super) struct Notes {
+pub(super) struct ReviewHistory {
     scaler: Scaler,
     collect_at: Duration,
-    /// After a sealed segment was still needed.
+    /// The current backoff before a sealed segment that was still needed is checked again.
     collect_pause: Duration,
 }
 
-/// Gives the time until the next look; `None`: none is needed until something happens.
+/// Reviews a topic. Returns the delay until the next review, or `None` if no review is needed until something
+/// changes.
 pub(super) async fn review(
     service: &Arc<BrokerService>,
     topic: &TopicName,
-    notes: &mut Notes,
+    history: &mut ReviewHistory,
 ) -> Result<Option<Duration>, ChangeError> {
     let Some((mut record, _)) = service.store.scalable(topic).await? else { return Ok(None) };
     if record.deleted {
-        return Control::take_as_it_is(service, topic).await?.delete(true).await.map(|()| None);
+        return Control::take_without_resuming(service, topic).await?.delete(true).await.map(|()| None);
     }
     if record.pending.is_some() || !record.leftovers.is_empty() {
         let mut control = Control::take(service, topic).await?;
@@ -55,19 +60,21 @@ pub(super) async fn review(
     let policy = policies.auto_scale.unwrap_or_default();
     let consumers = service.scalable.groups.largest(topic);
     let scaled = match policy.enabled {
-        true => scale(service, topic, &record.layout, consumers, &policy, &mut notes.scaler).await,
+        true => scale(service, topic, &record.layout, consumers, &policy, &mut history.scaler).await,
         false => Ok(()),
     };
-    // Also after a failure: it may have been for want of room.
+    // Sealed segments are collected even if scaling failed, because the failure may have been a segment or
+    // topic limit.
     let active = record.layout.active().len();
     let has_sealed = active < record.layout.segments.len();
-    if has_sealed && service.clock.now() >= notes.collect_at {
-        let again = collect(service, topic, policies.retention, &mut notes.collect_pause).await?;
-        notes.collect_at = service.clock.now() + again;
+    if has_sealed && service.clock.now() >= history.collect_at {
+        let again = collect(service, topic, policies.retention, &mut history.collect_pause).await?;
+        history.collect_at = service.clock.now() + again;
     }
     scaled?;
-    let collects = has_sealed.then(|| notes.collect_at.saturating_sub(service.clock.now()));
-    // Consumers may be waiting for a cooldown to end.
+    let collects = has_sealed.then(|| history.collect_at.saturating_sub(service.clock.now()));
+    // A topic with several consumers is reviewed again, because they may be waiting for a split cooldown to
+    // end.
     let pause = Duration::from_millis(policy.merge_window_ms / 10).clamp(PAUSE_MIN, PAUSE_MAX);
     Ok((active > 1 || consumers > 1).then_some(pause).into_iter().chain(collects).min())
 }
@@ -89,17 +96,18 @@ async fn scale(
         return Ok(());
     }
     let mut control = Control::take(service, topic).await?;
-    // Somebody has changed it meanwhile: the figures are of another layout.
+    // The layout changed in the meantime, so the traffic statistics are outdated.
     if control.record.layout.epoch != layout.epoch {
         return Ok(());
     }
-    tracing::info!(%topic, ?steps, ?traffic, consumers, "its segments do not fit its load");
+    tracing::info!(%topic, ?steps, ?traffic, consumers, "scaling the topic's segments to match its load");
     let mut change = control.plan(&steps)?;
     control.place(&mut change).await?;
     control.change(change).await
 }
 
-/// Deletes sealed segments, oldest first, that are consumed and past their retention. Gives the time until it is worth doing again.
+/// Deletes sealed segments that are fully consumed and past their retention, oldest first. Returns the delay
+/// until the next attempt.
 async fn collect(
     service: &Arc<BrokerService>,
     topic: &TopicName,
@@ -112,11 +120,12 @@ async fn collect(
     let (mut leaving, mut again) = (BTreeSet::new(), COLLECT_PAUSE_MAX);
     *pause = (*pause * 2).clamp(PAUSE_MIN, COLLECT_PAUSE_MAX);
     for segment in &layout.segments {
-        let is_next = leaving.len() < COLLECTED_MAX && layout.is_next_to_leave(segment, &leaving);
+        let is_next = leaving.len() < COLLECTED_MAX && layout.is_removable(segment, &leaving);
         let Some(sealed) = segment.sealed.filter(|_| is_next) else { continue };
         let retained =
             if sizes.is_beyond(segment) { Duration::ZERO } else { retention.time.unwrap_or(Duration::MAX) };
-        // Readers that have not heard of the change yet must find it.
+        // A sealed segment is kept for a minimum time, so that readers that have not received the new layout
+        // yet can still find it.
         let left = retained
             .max(READERS_BACK)
             .saturating_sub(Duration::from_millis(now_ms.saturating_sub(sealed.ms)));
@@ -140,17 +149,17 @@ async fn collect(
     control.delete_leftovers().await.map(|()| Duration::ZERO)
 }
 
-/// For a retention by size, which each active segment may use up together with what it came of.
+/// The segment sizes for size-based retention. The limit applies per active segment, including its ancestors.
 #[derive(Default)]
 struct Sizes {
-    /// Bytes of closed ledgers, by segment.
+    /// The total size of each segment's closed ledgers, by segment id.
     stored: BTreeMap<u64, u64>,
-    /// `None`: no limit.
+    /// Number of bytes to retain for the whole topic, or `None` for no limit.
     kept: Option<u64>,
 }
 
 impl Sizes {
-    /// From the segments' records: none is loaded.
+    /// Reads the sizes from the segments' metadata records, without loading any segment.
     async fn read(
         service: &Arc<BrokerService>,
         topic: &TopicName,
@@ -162,14 +171,15 @@ impl Sizes {
         for segment in layout.segments.iter().filter(|_| kept.is_some_and(|kept| kept > 0)) {
             let name = layout.name_of(topic, segment).managed_ledger_name();
             let record = service.metadata.get(&layout::managed_ledger(&name)).await?;
-            // What cannot be understood counts for nothing, which keeps more.
+            // A record that cannot be decoded counts as empty, which errs towards retaining more.
             let ledgers = record.and_then(|record| StoredLedgers::decode(&name, &record.bytes).ok());
             stored.extend(ledgers.map(|ledgers| (segment.id, ledgers.size_bytes())));
         }
         Ok(Sizes { stored, kept })
     }
 
-    /// Whether as much as is to be kept stays without it.
+    /// Returns whether the other segments alone hold at least the retention size, so that this segment need
+    /// not be retained.
     fn is_beyond(&self, segment: &Segment) -> bool {
         let others = self.stored.iter().filter(|(id, _)| **id != segment.id).map(|(_, size)| size);
         self.kept.is_some_and(|kept| others.sum::<u64>() >= kept)

@@ -1,4 +1,5 @@
-//! A subscription is of the whole topic: a consumer that is still reading a parent must find all that its children took meanwhile.
+//! Manages the subscriptions of a scalable topic. A subscription spans all segments, so that a consumer that
+//! is still reading a parent later finds every message that the children accepted in the meantime.
 
 use magnetar_broker_topic::{TopicError, check_subscription_name, is_internal_cursor};
 
@@ -9,7 +10,7 @@ use crate::scalable::{Properties, Subscriptions};
 use crate::service::partitions::ChangeError;
 
 impl Control<'_> {
-    /// The record lists it only once every segment has it.
+    /// Creates a subscription on every segment, and only then adds it to the topic's record.
     pub(super) async fn subscribe(
         &mut self,
         name: String,
@@ -22,7 +23,7 @@ impl Control<'_> {
         check_subscription_name(&name)?;
         if is_internal_cursor(&name) {
             return Err(StoreError::Invalid(format!(
-                "the name '{name}' belongs to the broker; choose another one"
+                "subscription name '{name}' is reserved for the broker; choose another name"
             ))
             .into());
         }
@@ -33,14 +34,15 @@ impl Control<'_> {
         Ok(self.write().await?)
     }
 
-    /// Also what a creation that failed has left of one.
+    /// Deletes a subscription from every segment, including cursors that a failed creation left behind.
     pub(super) async fn unsubscribe(&mut self, name: String, force: bool) -> Result<(), ChangeError> {
-        // Before any segment loses its cursor.
+        // Consumers are checked first, so that a rejected request deletes no cursor.
         if !force && self.is_consumed(&name).await? {
             let reason = format!("subscription '{name}' has consumers connected; close them, or use --force");
             return Err(TopicError::InUse(reason).into());
         }
-        // First: a consumer that comes back then waits for this turn, and creates it anew everywhere.
+        // The record is updated first. A consumer that reconnects then waits for the topic's lock and
+        // recreates the subscription on every segment.
         let was_listed = self.record.subscriptions.remove(&name).is_some();
         self.write().await?;
         self.order_all::<()>(Order::Unsubscribe { subscription: name.clone(), force: true }).await?;
@@ -57,12 +59,14 @@ impl Control<'_> {
         self.check_listed(&name)?;
         let has_parents = self.record.layout.segments.iter().any(|segment| !segment.is_active());
         if has_parents && self.service.scalable.groups.streams(self.topic, &name) {
-            let reason =
-                format!("the stream consumers of '{name}' would get keys out of order; close them first");
+            let reason = format!(
+                "seeking would deliver keys out of order to the stream consumers of '{name}'; close \
+                     them first"
+            );
             return Err(TopicError::InUse(reason).into());
         }
         self.order_all::<()>(Order::Seek { subscription: name.clone(), unix_ms }).await?;
-        // One may have come meanwhile.
+        // A stream consumer may have joined in the meantime.
         self.service.scalable.groups.forget_progress(self.topic, &name);
         Ok(())
     }

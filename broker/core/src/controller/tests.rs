@@ -1,4 +1,5 @@
-//! A controller over real topics and bookies in the process: crashes at every write, two controllers, and what is let go.
+//! Tests the controller with real topics and in-process bookies: crashes at every write, competing
+//! controllers, and deletion of sealed segments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use magnetar_common::topic_name::TopicName;
 use serde_json::{Value, json};
 
 use super::control::Control;
-use super::review::{Notes, review};
+use super::review::{ReviewHistory, review};
 use super::{Order, Request, Start, create, order, request};
 use crate::config::BrokerConfig;
 use crate::namespace::{ClusterData, LoadError, Owner, PartitionedTopicMetadata, bootstrap};
@@ -45,7 +46,7 @@ async fn publish(broker: &Arc<BrokerService>, name: &TopicName) {
     Peer::producing(&broker.topics.get_or_load(name, true).await.unwrap()).await.send_all(["m"]).await;
 }
 
-/// With the subscription `s`, and a message in each of its two segments.
+/// Creates a scalable topic with the subscription `s` and one message in each of its two segments.
 async fn scalable(broker: &Arc<BrokerService>, local: &str) -> TopicName {
     let topic: TopicName = format!("topic://public/default/{local}").parse().unwrap();
     create(broker, &topic, 2, Properties::new()).await.unwrap();
@@ -58,7 +59,7 @@ async fn scalable(broker: &Arc<BrokerService>, local: &str) -> TopicName {
     topic
 }
 
-/// The same with partitions.
+/// Creates a partitioned topic with the subscription `s` and one message in each of its two partitions.
 async fn partitioned(broker: &Arc<BrokerService>, local: &str) -> TopicName {
     let topic: TopicName = local.parse().unwrap();
     let two = PartitionedTopicMetadata { partitions: 2, ..Default::default() };
@@ -71,7 +72,7 @@ async fn partitioned(broker: &Arc<BrokerService>, local: &str) -> TopicName {
     topic.scalable()
 }
 
-/// What of the topic has a managed ledger.
+/// Returns the topic's segments and partitions that have a managed ledger.
 async fn stored(broker: &Arc<BrokerService>, topic: &TopicName) -> BTreeSet<TopicName> {
     let mut stored = BTreeSet::new();
     for scheme in layout::STORED_SCHEMES {
@@ -85,7 +86,8 @@ async fn stored(broker: &Arc<BrokerService>, topic: &TopicName) -> BTreeSet<Topi
     stored.into_iter().filter(|name| name.scalable() == *topic).collect()
 }
 
-/// Exactly the sealed segments take no messages, all have the subscription, both messages wait, and nothing else is stored.
+/// Asserts that the topic is consistent: only the sealed segments reject messages, every segment has the
+/// subscription, both messages are in the backlog, and nothing else is stored.
 async fn assert_whole(broker: &Arc<BrokerService>, topic: &TopicName) {
     let Record { layout, pending, leftovers, .. } = record(broker, topic).await;
     assert_eq!((pending, leftovers), (None, vec![]), "{topic}");
@@ -120,7 +122,7 @@ async fn a_controller_that_dies_at_any_write_leaves_the_topic_as_it_was_or_as_it
             let is_done = request(&broker_over(&world, Arc::new(lost)), &topic, wanted.clone()).await.is_ok();
 
             let next = broker(&world);
-            review(&next, &topic, &mut Notes::default()).await.unwrap();
+            review(&next, &topic, &mut ReviewHistory::default()).await.unwrap();
             match (next.store.scalable(&topic).await.unwrap(), wanted) {
                 (Some((record, _)), _) => {
                     assert_whole(&next, &topic).await;
@@ -141,14 +143,14 @@ async fn a_controller_that_dies_at_any_write_leaves_the_topic_as_it_was_or_as_it
 }
 
 #[tokio::test]
-async fn a_controller_that_has_slept_through_a_change_changes_nothing() {
+async fn a_controller_with_an_outdated_record_changes_nothing() {
     let world = world().await;
     let (old, new) = (broker(&world), broker(&world));
     let topic = scalable(&new, "t").await;
     let mut asleep = Control::take(&old, &topic).await.unwrap();
     request(&new, &topic, Request::Change(Step::Split(0))).await.unwrap();
     let change = asleep.plan(&[Step::Split(1)]).unwrap();
-    assert!(asleep.change(change).await.unwrap_err().to_string().contains("somebody else"));
+    assert!(asleep.change(change).await.unwrap_err().to_string().contains("changed concurrently"));
     assert_whole(&new, &topic).await;
 }
 
@@ -169,7 +171,7 @@ async fn no_parent_is_sealed_while_its_children_cannot_be_written() {
         () = time_passes => {}
     }
     world.set_read_only(false).await;
-    review(&broker, &topic, &mut Notes::default()).await.unwrap();
+    review(&broker, &topic, &mut ReviewHistory::default()).await.unwrap();
     assert_whole(&broker, &topic).await;
     assert_eq!(record(&broker, &topic).await.layout.epoch, 0);
 }
@@ -188,30 +190,30 @@ async fn a_sealed_segment_goes_when_it_is_consumed_and_past_its_retention_and_ne
     };
     let stays_for = async |time: Duration| {
         world.clock.advance(time);
-        review(&broker, &topic, &mut Notes::default()).await.unwrap();
+        review(&broker, &topic, &mut ReviewHistory::default()).await.unwrap();
         stored(&broker, &topic).await.contains(&parent)
     };
     let progress = Order::Progress { subscription: "s".into(), silence: None };
-    assert!(stays_for(READERS_BACK * 2).await, "its message is not acknowledged");
+    assert!(stays_for(READERS_BACK * 2).await, "the segment's message is not acknowledged");
     assert_eq!(order::<Progress>(&broker, &parent, &progress).await.unwrap(), Progress::Unread);
     retain(json!({"retentionTimeInMinutes": 2, "retentionSizeInMB": 1})).await;
     request(&broker, &topic, Request::SkipAll { name: None }).await.unwrap();
     assert_eq!(order::<Progress>(&broker, &parent, &progress).await.unwrap(), Progress::Drained);
-    assert!(stays_for(Duration::from_secs(60)).await, "it is retained");
+    assert!(stays_for(Duration::from_secs(60)).await, "the segment is within its retention");
     assert!(!stays_for(Duration::from_secs(60)).await);
     assert!(record(&broker, &topic).await.layout.get(0).is_none());
     assert!(matches!(broker.topics.get_or_load(&parent, true).await, Err(LoadError::NotFound(_))));
 }
 
 #[tokio::test]
-async fn what_a_migrated_topic_was_is_neither_deleted_nor_created_by_itself() {
+async fn the_original_of_a_migrated_topic_cannot_be_deleted_or_created_separately() {
     let world = world().await;
     let broker = broker(&world);
     let topic = partitioned(&broker, "t").await;
     let (regular, partition) = (topic.whole(), topic.whole().with_partition(0));
     let classic = Peer::producing(&broker.topics.get_or_load(&partition, false).await.unwrap()).await;
-    let refusal = request(&broker, &topic, Request::Migrate { force: false }).await.unwrap_err();
-    assert!(refusal.to_string().contains("cannot follow"), "{refusal}");
+    let error = request(&broker, &topic, Request::Migrate { force: false }).await.unwrap_err();
+    assert!(error.to_string().contains("do not support scalable topics"), "{error}");
     drop(classic);
     request(&broker, &topic, Request::Migrate { force: false }).await.unwrap();
     let refusals = [
@@ -220,8 +222,8 @@ async fn what_a_migrated_topic_was_is_neither_deleted_nor_created_by_itself() {
         broker.topics.get_or_load(&regular.with_partition(2), true).await.err(),
         broker.topics.get_or_load(&topic, true).await.err(),
     ];
-    for refusal in refusals {
-        assert!(refusal.is_some_and(|refusal| refusal.to_string().contains("V5 client")));
+    for error in refusals {
+        assert!(error.is_some_and(|error| error.to_string().contains("V5 client")));
     }
     assert_whole(&broker, &topic).await;
 }
@@ -232,7 +234,7 @@ async fn a_settled_topic_needs_no_review_and_its_segments_never_expire_by_themse
     let broker = broker(&world);
     let topic: TopicName = "topic://public/default/t".parse().unwrap();
     create(&broker, &topic, 1, Properties::new()).await.unwrap();
-    assert_eq!(review(&broker, &topic, &mut Notes::default()).await.unwrap(), None);
+    assert_eq!(review(&broker, &topic, &mut ReviewHistory::default()).await.unwrap(), None);
     assert!(stored(&broker, &topic).await.is_empty(), "a review creates nothing");
     let expire = |policies: &mut crate::namespace::Policies| {
         policies.others.insert("subscription_expiration_time_minutes".into(), json!(1));
@@ -246,7 +248,7 @@ async fn a_settled_topic_needs_no_review_and_its_segments_never_expire_by_themse
 }
 
 #[tokio::test]
-async fn the_producer_of_a_sealed_segment_is_left_to_close_and_sent_away_only_later() {
+async fn the_producer_of_a_sealed_segment_is_disconnected_only_after_a_grace_period() {
     let world = world().await;
     let broker = broker(&world);
     let topic = scalable(&broker, "t").await;

@@ -1,4 +1,4 @@
-//! The handle through which requests reach a running coordinator.
+//! Provides the handle through which requests reach a running coordinator.
 
 use std::time::Duration;
 
@@ -9,18 +9,20 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::machine::StateMachine;
 
-/// A request that would wait longer for its quota is refused. Later requests on its connection, such as heartbeats, wait behind it.
+/// Maximum time that a request is throttled. A request that would wait longer is rejected, because later
+/// requests on its connection, such as heartbeats, wait behind it.
 const THROTTLE_MAX: Duration = Duration::from_secs(3);
 
 /// The reason why a coordinator did not serve a request. Clients retry in all cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
-    /// A request that was already sent may or may not have taken effect.
+    /// This broker does not coordinate the shard. A request that was already sent may or may not have taken
+    /// effect.
     #[error("this broker does not coordinate the shard; look the coordinator up again")]
     NotCoordinator,
-    #[error("the coordinator is still reading its shard; retry")]
+    #[error("the coordinator is still loading its shard; retry later")]
     Loading,
-    #[error("the tenant has used up its publish rate; retry")]
+    #[error("the tenant has exceeded its publish rate limit; retry later")]
     Throttled,
 }
 
@@ -29,7 +31,7 @@ pub(super) type Request<M> = Box<dyn FnOnce(&mut M) + Send>;
 /// A handle to the coordinator of one shard. Cheap to clone.
 pub struct Coordinator<M: StateMachine> {
     pub(super) requests: mpsc::Sender<Request<M>>,
-    /// Given when the shard has been replayed.
+    /// The signal that fires when the shard has been replayed.
     pub(super) loaded: Signal,
     pub(super) shared: M::Shared,
     pub(super) quota: PublishQuota,
@@ -58,8 +60,9 @@ impl<M: StateMachine> Coordinator<M> {
         Coordinator { quota, ..self }
     }
 
-    /// Waits until earlier charges are paid. The caller awaits this before a request that a client could repeat to write without
-    /// limit. It does not check again after the wait, so that busy producers of the same tenant cannot starve the request.
+    /// Waits until the quota has recovered from earlier writes. Call this before a request that a client
+    /// could repeat to write without limit. The quota is not checked again after the wait, so that busy
+    /// producers of the same tenant cannot starve the request.
     pub async fn throttle(&self) -> Result<(), Unavailable> {
         let delay = self.quota.delay(self.clock.now());
         if delay > THROTTLE_MAX {

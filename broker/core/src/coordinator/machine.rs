@@ -1,4 +1,4 @@
-//! The contract between a coordinator and its state machine.
+//! Defines the contract between a coordinator and its state machine.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub trait StateMachine: Send + 'static {
     /// Applies a stored record. A value of `None` is a tombstone. An error stops the coordinator before it serves anything.
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord>;
 
-    /// Runs after the last stored record and before the first request.
+    /// Completes the replay. Runs after the last stored record and before the first request.
     fn finish_restore(&mut self);
 
     /// Returns the time at which [`Self::on_timer`] must run next.
@@ -32,22 +32,22 @@ pub trait StateMachine: Send + 'static {
     fn outbox(&mut self) -> &mut Outbox;
 }
 
-/// The state machine cannot decode a stored record.
+/// The error for a stored record that the state machine cannot decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownRecord;
 
 pub(super) type Answer = Box<dyn FnOnce() + Send>;
 
-/// The time of the current event, and its results.
+/// The time of the current event, and the records and responses that the event produces.
 #[derive(Default)]
 pub struct Outbox {
     /// The time on the broker's monotonic clock.
     pub now: Duration,
-    /// The time in ms since 1970.
+    /// The wall-clock time, in ms since the Unix epoch.
     pub now_ms: u64,
     /// Keys and values to append. A value of `None` deletes the key.
     pub records: Vec<(Bytes, Option<Bytes>)>,
-    /// Answers that are sent when the records of this event and of all earlier events are durable.
+    /// Responses that are sent when the records of this event and of all earlier events are durable.
     pub answers: Vec<Answer>,
 }
 
@@ -57,7 +57,7 @@ impl Outbox {
     }
 
     pub fn answer<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, outcome: T) {
-        // The client may be gone by then.
+        // The client may have disconnected by the time the response is sent.
         self.answers.push(Box::new(move || drop(reply.send(outcome))));
     }
 }

@@ -1,8 +1,9 @@
-//! Coordinators: state machines whose state is stored in a sharded, compacted topic of the system.
+//! Runs coordinators: state machines whose state is stored in a sharded, compacted system topic.
 //!
-//! A protocol defines a [`StateMachine`] and a [`StateTopic`], and sends its requests through [`Coordinators`]. The broker that
-//! serves a shard replays it into the machine, and answers a request only when every record before the answer is durable. This
-//! module must never know what the records, the requests or the answers mean.
+//! A protocol defines a [`StateMachine`] and a [`StateTopic`], and sends its requests through
+//! [`Coordinators`]. The broker that serves a shard replays it into the state machine, and responds to a
+//! request only when every record before the response is durable. This module must never interpret the
+//! records, the requests or the responses.
 
 mod handle;
 mod machine;

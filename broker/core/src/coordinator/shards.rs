@@ -20,7 +20,7 @@ use crate::service::BrokerService;
 /// Maximum number of queued requests at one coordinator. Further requests wait in their connections.
 const REQUESTS_MAX: usize = 256;
 
-/// A request waits this long for a coordinator to replay its shard.
+/// Maximum time that a request waits for a coordinator to replay its shard.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before a stopped coordinator is restarted. It doubles while the shard cannot be replayed.
@@ -57,7 +57,8 @@ impl<M: StateMachine> Coordinators<M> {
         Coordinators { topic, shards: (0..topic.shards).map(shard).collect() }
     }
 
-    /// Returns the shard's coordinator once it serves. The first request for a shard creates the shard.
+    /// Returns the shard's coordinator once it has replayed the shard. The first request for a shard creates
+    /// the shard.
     pub async fn get(&self, service: &Arc<BrokerService>, shard: u32) -> Result<Coordinator<M>, Unavailable> {
         let shard = &self.shards[shard as usize];
         if !service.ownership.is_owned(&shard.topic) {
@@ -74,14 +75,14 @@ impl<M: StateMachine> Coordinators<M> {
         Ok(coordinator)
     }
 
-    /// Returns the coordinators that serve now. Starts none.
+    /// Returns the coordinators that are serving requests now, without starting any.
     pub fn running(&self) -> Vec<Coordinator<M>> {
         let latest = self.shards.iter().filter_map(|shard| shard.coordinator.lock().clone());
         latest.filter(|coordinator| coordinator.loaded.is_given() && !coordinator.has_stopped()).collect()
     }
 
-    /// Runs a coordinator for each existing shard from the moment at which its bundle arrives, so that the machine's timers fire
-    /// without a request. Returns when `stop` is given.
+    /// Runs a coordinator for each existing shard as soon as this broker acquires the shard's bundle, so that
+    /// the state machine's timers fire without a request. Returns when `stop` is signalled.
     pub async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
         tokio::select! {
             biased;
@@ -163,7 +164,8 @@ impl<M: StateMachine> Coordinators<M> {
 }
 
 impl<M: StateMachine> Shard<M> {
-    /// Resolves when the shard may have been created: a request has started its coordinator here, or its bundle has left.
+    /// Resolves when the shard may have been created: a request has started its coordinator here, or its
+    /// bundle has moved to another broker.
     async fn wait_for_creation(&self, service: &BrokerService) {
         let running = self.coordinator.lock().clone().filter(|coordinator| !coordinator.has_stopped());
         match (running, &service.cluster) {

@@ -1,4 +1,4 @@
-//! The name and the creation of a state topic.
+//! Names and creates the topic that stores a coordinator's state.
 
 use magnetar_common::bundles::Bundles;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
@@ -8,16 +8,18 @@ use serde_json::{Map, json};
 use crate::namespace::{Policies, SYSTEM_TENANT, StoreError, TenantInfo};
 use crate::service::BrokerService;
 
-/// A shard is compacted after this many new bytes. The next coordinator replays them in addition to the compacted state.
+/// Number of new bytes after which a shard is compacted. The next coordinator replays up to this much in
+/// addition to the compacted state.
 const COMPACTION_THRESHOLD_BYTES: u64 = 4 << 20;
 
-/// A partitioned topic in the system's tenant. Each partition is one shard and has one coordinator.
+/// A partitioned topic in the system tenant that stores coordinator state. Each partition is one shard and
+/// has one coordinator.
 #[derive(Clone, Copy, Debug)]
 pub struct StateTopic {
     /// The namespace's name without the tenant.
     pub namespace: &'static str,
     pub name: &'static str,
-    /// The number of shards decides where each key is stored, so it can never change.
+    /// Number of shards. It determines where each key is stored, so it must never change.
     pub shards: u32,
 }
 

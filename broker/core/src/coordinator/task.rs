@@ -1,7 +1,7 @@
-//! The task of one coordinator: it replays the shard, then serves requests and appends their records.
+//! Runs the task of one coordinator, which replays the shard, then serves requests and appends their records.
 //!
-//! The task stops at the first write that fails, and when its topic closes. The machine's state is then discarded together with all
-//! answers that have not been sent, so no client ever sees state that is not durable.
+//! The task stops at the first failed write, and when its topic closes. The state machine is then discarded
+//! together with all unsent responses, so no client ever sees state that is not durable.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use super::machine::{Answer, StateMachine, UnknownRecord};
 use crate::client::{ClientError, Producer, ProducerEvent};
 use crate::namespace::LoadError;
 
-/// No request is served while this many bytes wait to become durable.
+/// Maximum size of the records that are not yet durable. No request is served while the limit is reached.
 const PENDING_BYTES_MAX: usize = 8 << 20;
 
 /// The reason why a coordinator stopped although its topic was not closed.
@@ -52,7 +52,8 @@ pub(super) async fn run<M: StateMachine>(
     machine.finish_restore();
     loaded.give();
 
-    // Entries are counted from 1, and `durable <= appended`. Each answer waits for the last entry that was appended before it.
+    // Entries are counted from 1, and `durable <= appended`. Each response waits for the last entry that was
+    // appended before it.
     let mut appended = 0;
     let mut durable = 0;
     let mut answers = VecDeque::<(u64, Answer)>::new();

@@ -1,4 +1,4 @@
-//! A coordinator of a plain key-value map, over real topics and bookies in the process.
+//! Tests a coordinator of a simple key-value map, with real topics and in-process bookies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! The one list of what topics, namespaces and tenants own besides their logs, subscriptions and own records.
+//! Lists and deletes everything that topics, namespaces and tenants own besides their logs, subscriptions and
+//! own records.
 //!
-//! A feature that stores anything under the name of a topic, a namespace or a tenant adds a variant to [`Belonging`]. The
-//! compiler then asks what happens to it in each kind of deletion, and a test fails for a metadata key that is in no list.
+//! A feature that stores anything under the name of a topic, a namespace or a tenant adds a variant to
+//! [`Belonging`]. The exhaustive matches then force a decision for each kind of deletion, and a test fails
+//! for a metadata key that is in no list.
 
 use std::sync::Arc;
 
@@ -17,10 +19,10 @@ use crate::service::BrokerService;
 pub(super) enum Belonging {
     /// Consumer groups that a protocol stores itself, and their committed offsets.
     Groups,
-    /// Permissions on single topics.
+    /// Permissions that were granted on individual topics.
     Grants,
     Schemas,
-    /// Policies of single topics, which include Kafka's settings and topic id.
+    /// Topic-level policies, which include Kafka's topic settings and topic id.
     TopicPolicies,
     /// The records that hold partition counts.
     PartitionedTopics,
@@ -41,7 +43,8 @@ impl Belonging {
         Belonging::TenantLimits,
     ];
 
-    /// Returns the key below which the records lie as `<tenant>/<namespace>/…`, if they are stored that way.
+    /// Returns the metadata key under which the records are stored as `<tenant>/<namespace>/…`, if they are
+    /// stored that way.
     pub(super) fn root(self) -> Option<&'static str> {
         match self {
             Belonging::Schemas => Some(SCHEMAS),
@@ -54,7 +57,8 @@ impl Belonging {
 }
 
 impl BrokerService {
-    /// Deletes everything that the target owns. `fence` is a check that holds until the target can exist again.
+    /// Deletes everything that the target owns. `fence` is a metadata check that fails once the target can be
+    /// recreated, so a late call cannot delete a successor's data.
     pub(crate) async fn remove_belongings(
         self: &Arc<Self>,
         target: &Target,
@@ -71,8 +75,9 @@ impl BrokerService {
         Ok(())
     }
 
-    /// Prepares the creation of a namespace: deletes what an earlier one of that name left behind. Older releases left
-    /// bundles, policies, schemas and groups, and a request that was under way during a deletion can leave a record too.
+    /// Prepares the creation of a namespace by deleting the data that an earlier namespace of the same name
+    /// left behind. Older releases left bundles, policies, schemas and groups, and a request that raced with
+    /// a deletion can leave a record too.
     pub async fn remove_leftovers(self: &Arc<Self>, namespace: &NamespaceName) -> Result<(), StoreError> {
         let target = Target::Namespace(namespace.clone());
         if self.store.namespace(namespace).await?.is_some() {
@@ -98,13 +103,13 @@ impl BrokerService {
             }
             Belonging::Grants if mode == Mode::Inactive => Ok(()),
             Belonging::Grants => self.store.remove_grants(topic, fence).await,
-            // A partition shares these with the rest of its topic.
+            // A partition shares its schemas and policies with the rest of its topic.
             Belonging::Schemas | Belonging::TopicPolicies if topic.partition().is_some() => Ok(()),
             // The persistent topic of the same name shares the schemas, and its stored messages need them.
             Belonging::Schemas if topic.domain() == Domain::NonPersistent => Ok(()),
             Belonging::Schemas => self.store.remove_below(&schemas_key(topic), fence).await,
             Belonging::TopicPolicies => self.store.remove(&topic_policies_key(topic), fence).await,
-            // This record is removed together with the mark.
+            // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),
             Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
         }
@@ -130,7 +135,8 @@ impl BrokerService {
         }
     }
 
-    /// The tenant's namespaces are gone by now. Records under its name are leftovers of namespaces that were deleted earlier.
+    /// Deletes one kind of data that a tenant owns. Its namespaces are already deleted, so any records under
+    /// its name are leftovers of earlier deletions.
     async fn remove_of_tenant(
         &self,
         belonging: Belonging,

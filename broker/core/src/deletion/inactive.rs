@@ -1,4 +1,4 @@
-//! Deletes topics that no client has used for as long as their policies allow.
+//! Deletes topics that have been inactive for longer than their inactive-topic policy allows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,26 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use crate::namespace::{LoadError, Mode, Target, is_heartbeat, topic_list};
 use crate::service::BrokerService;
 
-static UNDELETED: Trouble = Trouble::new("delete topics that nobody uses");
+static DELETION_FAILURES: Trouble = Trouble::new("delete inactive topics");
 
 impl BrokerService {
-    /// Deletes a topic if its policies say so; false if not. `before`: for how long it had not been used when it was loaded.
+    /// Deletes a topic if its inactive-topic policy applies, and returns whether it did. `before` is how long
+    /// the topic had been unused when it was loaded.
     pub(crate) async fn delete_if_inactive(
         self: &Arc<Self>,
         topic: &TopicName,
         before: Duration,
     ) -> Result<bool, LoadError> {
-        // Brokers delete their own topics themselves.
+        // Heartbeat and system topics are managed by the brokers themselves.
         if is_heartbeat(topic) || topic_list::is_system(topic) {
             return Ok(false);
         }
-        // Its controller deletes a segment, also one that was a regular topic.
+        // Only the controller deletes the segments of a scalable topic, including a migrated regular topic.
         if self.store.scalable(topic).await?.is_some() {
             return Ok(false);
         }
-        // One that goes only if it holds nothing: a schema was given to it to be kept.
+        // Under the rule that deletes only empty topics, a registered schema counts as content and keeps the
+        // topic.
         let rule = self.policies.of(topic).await?.inactive;
         if rule.is_some_and(|rule| rule.keeps == Keeps::Anything)
             && self.schemas.latest(topic).await?.is_some_and(|(_, record)| !is_of_bytes(&record.schema))
@@ -43,12 +45,12 @@ impl BrokerService {
             return Ok(false);
         }
         self.finish_topic(&target).await?;
-        tracing::info!(%topic, "nobody has used this topic for as long as its policies say: deleted it");
+        tracing::info!(%topic, "deleted an inactive topic according to its inactive-topic policy");
         Ok(true)
     }
 }
 
-/// Deletes the topics that report themselves as inactive. Runs until `stop` is given.
+/// Deletes the topics that report themselves as inactive. Runs until `stop` is signalled.
 pub async fn delete_unused(
     service: Arc<BrokerService>,
     stop: Signal,
@@ -62,7 +64,7 @@ pub async fn delete_unused(
         let Some(name) = name else { return };
         let Ok(topic) = name.parse::<TopicName>() else { continue };
         if let Err(error) = service.delete_if_inactive(&topic, Duration::ZERO).await {
-            UNDELETED.failed(service.clock.now(), topic.as_str(), &error);
+            DELETION_FAILURES.failed(service.clock.now(), topic.as_str(), &error);
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Deletes topics, namespaces and tenants with everything that they own.
 //!
-//! Every protocol and the admin REST call this module. A deletion has four steps, and each can be repeated:
+//! Every protocol and the admin API call this module. A deletion has four steps, and each is idempotent:
 //!
-//! 1. It writes a mark (`namespace/marks.rs`). From then on nothing in the target can be created or loaded.
-//! 2. It deletes what the target contains. The owner of each topic deletes that topic's log and subscriptions.
-//! 3. It deletes what is stored elsewhere under the target's name. `belongings.rs` is the one list of that.
-//! 4. It removes the mark together with the target's own record.
+//! 1. Write a deletion mark (`namespace/marks.rs`). From then on nothing in the target can be created or
+//!    loaded.
+//! 2. Delete the target's contents. The owner of each topic deletes that topic's log and subscriptions.
+//! 3. Delete the data that is stored elsewhere under the target's name. `belongings.rs` lists all of it.
+//! 4. Remove the mark together with the target's own record.
 //!
-//! The broker that received the request does all four. If it fails or dies, the leader continues with step 2 (`resume.rs`).
-//! Several brokers may work on the same deletion at once.
+//! The broker that received the request runs all four steps. If it fails or crashes, the leader resumes at
+//! step 2 (`resume.rs`). Several brokers may work on the same deletion at once.
 
 mod belongings;
 mod inactive;
@@ -29,19 +30,21 @@ use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
 
 impl BrokerService {
-    /// Deletes a tenant or a namespace. Without `force` the result is `NotEmpty` unless it is empty.
+    /// Deletes a tenant or a namespace. Without `force`, fails with `NotEmpty` unless the target is empty.
     #[magnetar_common::boxed]
     pub async fn delete<'a>(self: &'a Arc<Self>, target: &'a Target, force: bool) -> Result<(), ChangeError> {
         let mode = if force { Mode::Forced } else { Mode::IfEmpty };
         if !force && self.store.mark_of(target).await?.is_none() {
-            // The mark would refuse the clients of a namespace that is going to stay.
+            // Emptiness is checked before the mark is written, because the mark would reject the clients of a
+            // namespace that is not going to be deleted.
             self.store.check_empty(target).await?;
         }
-        self.carry_out(self.store.mark(target, mode, None).await?).await
+        self.run_deletion(self.store.mark(target, mode, None).await?).await
     }
 
-    /// Does steps 2 to 4.
-    async fn carry_out(self: &Arc<Self>, mark: Mark) -> Result<(), ChangeError> {
+    /// Completes a marked deletion: deletes the target's contents, its other data, and finally its record and
+    /// the mark.
+    async fn run_deletion(self: &Arc<Self>, mark: Mark) -> Result<(), ChangeError> {
         let mark = self.confirm(mark).await?;
         let emptied = match &mark.target {
             Target::Tenant(name) => Box::pin(self.delete_namespaces_of(name, &mark)).await,
@@ -55,7 +58,8 @@ impl BrokerService {
         }
     }
 
-    /// Decides a deletion that depends on the target being empty. The mark keeps that from changing meanwhile.
+    /// Confirms an `IfEmpty` deletion if the target is empty, and withdraws it otherwise. The mark prevents
+    /// new contents during the check.
     async fn confirm(&self, mark: Mark) -> Result<Mark, StoreError> {
         if mark.mode != Mode::IfEmpty {
             return Ok(mark);
@@ -67,7 +71,7 @@ impl BrokerService {
         }
     }
 
-    /// Does steps 3 and 4.
+    /// Deletes the data that is stored under the target's name, and then the target's record and the mark.
     async fn finish(self: &Arc<Self>, mark: &Mark) -> Result<(), StoreError> {
         let finished = async {
             self.remove_belongings(&mark.target, mark.mode, &mark.fence()).await?;

@@ -1,4 +1,4 @@
-//! Empties a marked namespace or tenant.
+//! Deletes the contents of a namespace or tenant that is marked for deletion.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl BrokerService {
             }
         }
         for marked in marks {
-            self.carry_out(marked).await?;
+            self.run_deletion(marked).await?;
         }
         Ok(())
     }
@@ -56,7 +56,8 @@ impl BrokerService {
         self.delete_marked_logs(topics).await
     }
 
-    /// A scalable topic's controller does not check the namespace's mark, so it is checked here before each request.
+    /// Fails with `NotFound` if the deletion has already finished. A scalable topic's controller does not
+    /// check the namespace's mark, so this is called before each request to a controller.
     async fn check_unfinished(&self, mark: &Mark) -> Result<(), StoreError> {
         if self.store.is_finished(mark).await? {
             return Err(StoreError::NotFound(mark.target.to_string()));

@@ -1,4 +1,4 @@
-//! Finishes deletions whose broker failed or died.
+//! Finishes deletions whose broker failed or crashed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,21 +13,22 @@ use crate::namespace::{LoadError, StoreError, Target};
 use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
 
-/// The pause between two reads of the marks. A deletion is resumed when two reads in a row find its mark.
+/// Interval between reads of the deletion marks. A deletion is resumed when two consecutive reads find its
+/// mark.
 const INTERVAL: Duration = Duration::from_secs(3);
 
-/// Deletions that are resumed at the same time.
-const AT_A_TIME: usize = 16;
+/// Maximum number of deletions that are resumed concurrently.
+const CONCURRENCY: usize = 16;
 
-static UNFINISHED: Trouble = Trouble::new("finish an interrupted deletion");
+static RESUME_FAILURES: Trouble = Trouble::new("finish an interrupted deletion");
 
-/// The marks that the previous round found.
-pub(super) type Seen = HashMap<Target, Version>;
+/// The deletion marks that the previous round found, with their versions.
+pub(super) type SeenMarks = HashMap<Target, Version>;
 
-/// Runs until `stop` is given. In a cluster only the leader reads the marks.
+/// Resumes interrupted deletions until `stop` is signalled. In a cluster, only the leader does this.
 pub async fn resume_deletions(service: Arc<BrokerService>, stop: Signal) {
     let rounds = async {
-        let mut seen = Seen::new();
+        let mut seen = SeenMarks::new();
         loop {
             if service.cluster.as_ref().is_none_or(|cluster| cluster.is_leader()) {
                 seen = round(&service, &seen).await;
@@ -41,23 +42,25 @@ pub async fn resume_deletions(service: Arc<BrokerService>, stop: Signal) {
     }
 }
 
-pub(super) async fn round(service: &Arc<BrokerService>, seen: &Seen) -> Seen {
+pub(super) async fn round(service: &Arc<BrokerService>, seen: &SeenMarks) -> SeenMarks {
     let targets = service.store.marked().await.unwrap_or_else(|error| {
         tracing::debug!(%error, "could not list the deletions in progress; the next round retries");
         Vec::new()
     });
     let visit = |target: Target| async move {
-        let failed = |error: &ChangeError| UNFINISHED.failed(service.clock.now(), &target.to_string(), error);
+        let failed =
+            |error: &ChangeError| RESUME_FAILURES.failed(service.clock.now(), &target.to_string(), error);
         let mark =
             service.store.mark_of(&target).await.map_err(ChangeError::from).inspect_err(failed).ok()??;
         let version = mark.version;
         if seen.get(&target) == Some(&version) {
-            match service.carry_out(mark).await {
+            match service.run_deletion(mark).await {
                 Ok(()) => {
-                    UNFINISHED.worked();
+                    RESUME_FAILURES.worked();
                     tracing::info!("finished the deletion of {target}");
                 }
-                // The deletion was not forced, and it has been withdrawn.
+                // The deletion was not forced and the target is not empty, so the deletion has been
+                // withdrawn.
                 Err(ChangeError::Here(LoadError::Store(StoreError::NotEmpty(_)))) => {}
                 Err(error) => failed(&error),
             }
@@ -66,7 +69,7 @@ pub(super) async fn round(service: &Arc<BrokerService>, seen: &Seen) -> Seen {
     };
     stream::iter(targets)
         .map(visit)
-        .buffer_unordered(AT_A_TIME)
+        .buffer_unordered(CONCURRENCY)
         .filter_map(std::future::ready)
         .collect()
         .await

@@ -1,4 +1,5 @@
-//! Deletion over real topics and bookies in the process, with a broker that stalls at each of its metadata writes in turn.
+//! Tests deletion with real topics and in-process bookies, and with a broker that stalls at each of its
+//! metadata writes in turn.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +23,7 @@ use regex::Regex;
 use serde_json::json;
 
 use super::belongings::Belonging;
-use super::resume::{Seen, round};
+use super::resume::{SeenMarks, round};
 use crate::config::BrokerConfig;
 use crate::controller;
 use crate::namespace::{
@@ -33,23 +34,23 @@ use crate::service::BrokerService;
 use crate::service::loader::Loader;
 use crate::service::partitions::ChangeError;
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
 
-/// A store that lets some transactions pass and holds all later ones until `resume` is given. To other brokers this looks
-/// like a crash, and afterwards like a process that wakes up from a long pause.
-struct Stalling {
+/// A store that lets some transactions pass and blocks all later ones until `resume` is signalled. To other
+/// brokers this looks like a crash, and afterwards like a process that wakes up from a long pause.
+struct StallingStore {
     store: SharedMetadata,
     passing: AtomicUsize,
     stalled: Signal,
     resume: Signal,
 }
 
-impl MetadataStore for Stalling {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Value>> {
+impl MetadataStore for StallingStore {
+    fn get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         self.store.get(key)
     }
 
-    fn children<'a>(&'a self, key: &'a str) -> Answer<'a, Vec<String>> {
+    fn children<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Vec<String>> {
         self.store.children(key)
     }
 
@@ -58,11 +59,11 @@ impl MetadataStore for Stalling {
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Answer<'a, Vec<(String, Value)>> {
+    ) -> StoreFuture<'a, Vec<(String, Value)>> {
         self.store.scan(prefix, after, limit)
     }
 
-    fn transact(&self, ops: Vec<Op>) -> Answer<'_, Vec<Option<Version>>> {
+    fn transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
         Box::pin(async move {
             if self
                 .passing
@@ -76,7 +77,7 @@ impl MetadataStore for Stalling {
         })
     }
 
-    fn next_sequence<'a>(&'a self, parent: &'a str) -> Answer<'a, u64> {
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> StoreFuture<'a, u64> {
         self.store.next_sequence(parent)
     }
 
@@ -84,7 +85,7 @@ impl MetadataStore for Stalling {
         self.store.watch(prefix)
     }
 
-    fn grant_lease(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {
         self.store.grant_lease(ttl)
     }
 }
@@ -107,10 +108,14 @@ fn broker(world: &World) -> Arc<BrokerService> {
     broker_over(world, Arc::clone(&world.env.managed_ledgers.metadata))
 }
 
-fn stalling_broker(world: &World, passing: usize) -> (Arc<BrokerService>, Arc<Stalling>) {
+fn stalling_broker(world: &World, passing: usize) -> (Arc<BrokerService>, Arc<StallingStore>) {
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
-    let stalling =
-        Arc::new(Stalling { store, passing: passing.into(), stalled: Signal::new(), resume: Signal::new() });
+    let stalling = Arc::new(StallingStore {
+        store,
+        passing: passing.into(),
+        stalled: Signal::new(),
+        resume: Signal::new(),
+    });
     (broker_over(world, Arc::clone(&stalling) as SharedMetadata), stalling)
 }
 
@@ -191,7 +196,7 @@ async fn assert_whole(broker: &BrokerService, topic: &TopicName, partitions: u32
 }
 
 async fn resume(broker: &Arc<BrokerService>) {
-    round(broker, &round(broker, &Seen::new()).await).await;
+    round(broker, &round(broker, &SeenMarks::new()).await).await;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -364,7 +369,7 @@ async fn stored_partitions_that_no_record_counts_block_a_smaller_topic_and_are_d
 async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
     let world = world().await;
     let broker = broker(&world);
-    // The name of this tenant begins like the other's.
+    // This tenant's name starts with the name of the tenant that is deleted.
     create_namespace(&broker, &"acme2/shop".parse().unwrap()).await;
     fill(&broker, &name("acme2/shop/orders"), 0).await;
     let before = keys(&broker).await;
@@ -496,7 +501,8 @@ async fn dead_letter_and_retry_topics_are_auto_created_without_partitions() {
     }
 }
 
-/// A feature that adds a kind of metadata key must say here, or in [`Belonging`], what a deletion does with it.
+/// Checks that every kind of metadata key is listed here or in [`Belonging`], so that a new feature must
+/// define how its keys are deleted.
 #[test]
 fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluster() {
     let deleted_in_steps_2_and_4 = [
@@ -520,7 +526,7 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
         "/magnetar/cluster",
         "/magnetar/kafka/nodes",
     ];
-    // Only Apache Pulsar's brokers write these.
+    // Only Apache Pulsar's brokers write these keys.
     let foreign = [layout::SCHEMAS];
     let belongings = Belonging::ALL.into_iter().filter_map(Belonging::root);
     let known: Vec<&str> =
@@ -531,7 +537,7 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
     let constant = Regex::new(r#"const \w+: &str =\s*"(/[a-z][^"]*)""#).unwrap();
     let mut found = Vec::new();
     while let Some(path) = paths.pop() {
-        // The constants in these modules are paths of URLs.
+        // The constants in the admin modules are URL paths, not metadata keys.
         if path.ends_with("admin") {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Deletes plain and partitioned topics, wherever they are served.
+//! Deletes non-partitioned and partitioned topics, on whichever broker serves them.
 
 use std::sync::Arc;
 
@@ -18,8 +18,9 @@ use crate::service::{BrokerService, partitions};
 pub const MARKED: &str = "marked";
 
 impl BrokerService {
-    /// Deletes a plain topic or a single partition that this broker serves. Without `force` the result is `InUse` while clients
-    /// are connected. If the topic does not exist the result is `NotFound`, and policies and schemas under its name are deleted.
+    /// Deletes a non-partitioned topic or a single partition that this broker serves. Without `force`, fails
+    /// with `InUse` while clients are connected. If the topic does not exist, deletes the policies and
+    /// schemas under its name and fails with `NotFound`.
     pub async fn delete_topic(self: &Arc<Self>, topic: &TopicName, force: bool) -> Result<(), LoadError> {
         self.store.check_regular(topic).await?;
         let target = Target::Topic(topic.clone());
@@ -39,7 +40,8 @@ impl BrokerService {
         outcome
     }
 
-    /// Finishes the deletion of a topic whose log is gone. The caller holds back new loads of the topic.
+    /// Finishes the deletion of a topic whose log is already deleted. The caller blocks new loads of the
+    /// topic.
     pub(super) async fn finish_topic(self: &Arc<Self>, target: &Target) -> Result<(), StoreError> {
         match self.store.mark_of(target).await? {
             Some(mark) => self.finish(&mark).await,
@@ -47,7 +49,8 @@ impl BrokerService {
         }
     }
 
-    /// Deletes a plain topic at its owner, although clients are connected. A topic that does not exist is no error.
+    /// Force-deletes a non-partitioned topic on its owner, even if clients are connected. A missing topic is
+    /// not an error.
     #[magnetar_common::boxed]
     pub async fn delete_plain<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<(), ChangeError> {
         self.delete_at_owner(topic, "force=true", self.delete_topic(topic, true)).await
@@ -69,7 +72,7 @@ impl BrokerService {
                 .try_collect::<()>()
                 .await?;
         }
-        self.carry_out(self.store.mark(&Target::Topic(topic.clone()), Mode::Forced, None).await?).await
+        self.run_deletion(self.store.mark(&Target::Topic(topic.clone()), Mode::Forced, None).await?).await
     }
 
     async fn check_unused(&self, partition: &TopicName) -> Result<(), ChangeError> {
@@ -80,7 +83,8 @@ impl BrokerService {
         Err(TopicError::InUse(reason).into())
     }
 
-    /// Deletes the log of a marked plain topic, or those of a marked partitioned topic.
+    /// Deletes the log of a marked non-partitioned topic, or the logs of all partitions of a marked
+    /// partitioned topic.
     pub(super) async fn delete_logs_of(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
         let logs = match self.store.partitions(topic).await?.filter(|record| record.deleted) {
             Some(record) => self.partitions_in_use(topic, record.partitions).await?,
@@ -98,7 +102,7 @@ impl BrokerService {
         }
     }
 
-    /// Has the owner of each topic run [`Self::delete_marked_log`].
+    /// Runs [`Self::delete_marked_log`] on the owner of each topic.
     pub(super) async fn delete_marked_logs(&self, topics: Vec<TopicName>) -> Result<(), ChangeError> {
         let query = &format!("force=true&{MARKED}=true");
         let delete =
@@ -108,10 +112,12 @@ impl BrokerService {
         outcomes.fold(Ok(()), |first, next| std::future::ready(first.and(next))).await
     }
 
-    /// Deletes the log and subscriptions of a topic that this broker serves, but only if the topic, its partitioned topic or
-    /// its namespace is marked. The result is `NotFound` otherwise: the request is late, and this is a new topic.
+    /// Deletes the log and subscriptions of a topic that this broker serves, but only if the topic, its
+    /// partitioned topic or its namespace is marked for deletion. Otherwise fails with `NotFound`, because
+    /// the request is late and the topic has been recreated.
     pub async fn delete_marked_log(&self, topic: &TopicName) -> Result<(), LoadError> {
-        // The topic is opened before the marks are read. So a mark that is found is older than any successor of this topic.
+        // The topic is opened before the marks are read, so any mark that is found is older than a recreated
+        // topic of this name.
         let mut deleting = self.topics.begin_deletion(topic).await?;
         let mut targets = vec![Target::Namespace(topic.namespace().clone()), Target::Topic(topic.clone())];
         targets.extend(topic.partition().map(|_| Target::Topic(topic.without_partition())));

@@ -1,4 +1,4 @@
-//! Which bookies a namespace's ledgers may lie on: Pulsar's bookie affinity group.
+//! Stores a namespace's bookie affinity group, which restricts the bookies that hold its ledgers.
 
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,8 @@ use super::store::NamespaceStore;
 
 const PROPERTY: &str = "bookieAffinityGroup";
 
-/// Names of groups in the record `/bookies`; several stand with commas between them. (Pulsar's `BookieAffinityGroupData`.)
+/// The bookie groups that a namespace's ledgers are placed on (Pulsar's `BookieAffinityGroupData`). Each
+/// field is a comma-separated list of group names from the `/bookies` record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BookieAffinityGroup {
     #[serde(rename = "bookkeeperAffinityGroupPrimary", default)]
@@ -18,7 +19,7 @@ pub struct BookieAffinityGroup {
 }
 
 impl NamespaceStore {
-    /// The namespace's group; `None` when its ledgers may lie anywhere.
+    /// Returns the namespace's bookie affinity group, or `None` if its ledgers may be placed on any bookie.
     pub async fn bookie_affinity(
         &self,
         name: &NamespaceName,
@@ -26,7 +27,8 @@ impl NamespaceStore {
         self.local_policy(name, PROPERTY).await
     }
 
-    /// Sets the group, or removes it. It counts for ledgers that are made from then on. The namespace must exist.
+    /// Sets or removes the namespace's bookie affinity group. The change applies only to new ledgers. The
+    /// namespace must exist.
     pub async fn set_bookie_affinity(
         &self,
         name: &NamespaceName,

@@ -1,4 +1,4 @@
-//! The first records of a new cluster: clients can publish without a set-up step.
+//! Writes the initial records of a new cluster, so that clients can publish without a setup step.
 
 use magnetar_common::bundles::Bundles;
 use magnetar_common::layout;
@@ -10,18 +10,18 @@ use super::membership::check_name;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::put;
 
-/// The tenant of the topics that brokers keep for themselves.
+/// The tenant of the brokers' internal topics.
 pub(crate) const SYSTEM_TENANT: &str = "pulsar";
 
-/// Tenants of a new cluster: the default one, and the system's own.
+/// The tenants of a new cluster: the default tenant and the system tenant.
 const TENANTS: [&str; 2] = ["public", SYSTEM_TENANT];
 
-/// Namespaces of a new cluster.
+/// The namespaces of a new cluster.
 const NAMESPACES: [(&str, &str); 2] = [("public", "default"), (SYSTEM_TENANT, "system")];
 
-/// Writes cluster, tenants and namespaces in one transaction if the cluster's record is missing; otherwise changes
-/// nothing, so that what an administrator deleted stays deleted. Safe to run from several brokers at once. `Invalid`, and
-/// nothing is written, if the metadata belongs to another cluster.
+/// Writes the cluster's record and the initial tenants and namespaces in one transaction. Changes nothing if
+/// the cluster's record exists, so that deleted tenants and namespaces stay deleted. Several brokers may call
+/// this concurrently. Fails with `Invalid`, and writes nothing, if the metadata belongs to another cluster.
 pub async fn bootstrap(
     metadata: &SharedMetadata,
     cluster: &str,
@@ -36,10 +36,10 @@ pub async fn bootstrap(
     let ops = first_records(metadata, cluster, data, bundles).await?;
     match metadata.transact(ops).await {
         Ok(_) => {
-            tracing::info!(cluster, "wrote the records of a new cluster");
+            tracing::info!(cluster, "initialized the metadata of a new cluster");
             Ok(())
         }
-        // Another broker of the same cluster was faster, and wrote the same.
+        // Another broker of the same cluster wrote the same records first.
         Err(MetadataError::Conflict { .. }) => Ok(()),
         Err(other) => Err(other.into()),
     }
@@ -67,7 +67,8 @@ async fn first_records(
     Ok(ops)
 }
 
-/// The tenants may exist already, where several clusters share their metadata.
+/// Returns an operation that creates the record, or `None` if it exists. Tenants may already exist when
+/// several clusters share their metadata.
 async fn put_if_missing<T: serde::Serialize>(
     metadata: &SharedMetadata,
     key: &str,

@@ -1,4 +1,5 @@
-//! Dynamic configuration: settings that operators change while brokers run, under Pulsar's names. Most are the defaults of policies.
+//! Implements dynamic configuration: settings that operators change at runtime, under Pulsar's names. Most of
+//! them are defaults for policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +15,17 @@ use super::error::StoreError;
 use super::policies::{BY_CLUSTER, Policies};
 use super::store::NamespaceStore;
 
-/// Limits the lookups that a broker answers at a time.
+/// The name of the setting that limits a broker's concurrent lookups.
 pub const LOOKUPS: &str = "maxConcurrentLookupRequest";
 
-/// What a value may be.
+/// The type of a setting's value.
 #[derive(Clone, Copy)]
 enum Kind {
     Flag,
     Number,
-    /// Of partitions.
+    /// A positive number of partitions.
     Count,
-    /// The first value is the default.
+    /// One of the listed strings. The first is the default.
     OneOf(&'static [&'static str]),
 }
 
@@ -33,7 +34,8 @@ const TYPES: Kind = Kind::OneOf(&["non-partitioned", "partitioned"]);
 const ACTIONS: Kind =
     Kind::OneOf(&["producer_request_hold", "producer_exception", "consumer_backlog_eviction"]);
 
-/// A setting, its kind, and where a namespace's record holds the policy that it is the default of (empty: of none).
+/// The dynamic settings. Each entry holds the name, the value type, and the path in a namespace's record of
+/// the policy that it is the default for (empty if there is none).
 #[rustfmt::skip]
 const SETTINGS: &[(&str, Kind, &str)] = &[
     (LOOKUPS, Kind::Number, ""),
@@ -72,7 +74,8 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("ttlDurationDefaultInSeconds", Kind::Number, "message_ttl_in_seconds"),
 ];
 
-/// The policies that limit a tenant or discard its messages. Their defaults do not apply to the system's tenant.
+/// The policies that limit a tenant or discard its messages. Their broker-level defaults do not apply to the
+/// system tenant.
 const LIMITS: [&str; 14] = [
     "backlog_quota_map",
     "clusterSubscribeRate",
@@ -90,7 +93,7 @@ const LIMITS: [&str; 14] = [
     "topicDispatchRate",
 ];
 
-/// Returns the value that holds while a setting is unset.
+/// Returns the value that applies while a setting is unset.
 fn default_text(name: &str, kind: Kind) -> String {
     let limits = Limits::default();
     match (name, kind) {
@@ -110,7 +113,7 @@ fn default_text(name: &str, kind: Kind) -> String {
 }
 
 impl Kind {
-    /// As JSON, if it may be that.
+    /// Parses a setting's text into JSON. Returns `None` if the text is not valid for this type.
     fn parse(self, text: &str) -> Option<Value> {
         match self {
             Kind::Flag => text.parse::<bool>().ok().map(Value::from),
@@ -120,37 +123,37 @@ impl Kind {
         }
     }
 
-    fn called(self) -> String {
+    fn describe(self) -> String {
         match self {
             Kind::Flag => "true or false".into(),
-            Kind::Number => "a whole number from -1".into(),
-            Kind::Count => "a whole number from 1".into(),
+            Kind::Number => "an integer of at least -1".into(),
+            Kind::Count => "an integer of at least 1".into(),
             Kind::OneOf(values) => format!("one of {}", values.join(", ")),
         }
     }
 }
 
-/// The settings that are set, and unknown ones of the same record.
+/// The dynamic settings that are set, including unknown ones that are stored in the same record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerSettings {
     texts: BTreeMap<String, String>,
 }
 
 impl BrokerSettings {
-    /// Every setting that can be changed.
+    /// Returns the names of all settings that can be changed at runtime.
     pub fn names() -> Vec<&'static str> {
         let mut names: Vec<&str> = SETTINGS.iter().map(|(name, ..)| *name).collect();
         names.dedup();
         names
     }
 
-    /// A number that is positive.
+    /// Returns the setting's value if it is set to a positive number.
     pub fn limit(&self, name: &str) -> Option<usize> {
         self.texts.get(name)?.parse().ok().filter(|number| *number > 0)
     }
 
-    /// Returns every known setting with the value in force. The result is for display only: an inactivity rule that is set
-    /// deletes more topics than the default rule does.
+    /// Returns every known setting with its effective value. The result is for display only, because an
+    /// explicitly set inactivity rule deletes more topics than the default rule does.
     pub fn with_defaults(&self) -> BrokerSettings {
         let in_force = |&(name, kind, _): &(&str, Kind, &str)| {
             let set = self.texts.get(name).filter(|text| kind.parse(text).is_some());
@@ -173,7 +176,8 @@ impl BrokerSettings {
         BrokerSettings { texts }
     }
 
-    /// Sets the policies that are unset. `cluster`: whose value it is, where a record holds one for each.
+    /// Fills unset policies with the defaults from these settings. `cluster` is the key for policies that
+    /// have one value per cluster.
     pub fn complete(&self, policies: &mut Policies, cluster: &str) {
         let mut defaults = Map::new();
         for (name, kind, path) in SETTINGS.iter().filter(|(_, _, path)| !path.is_empty()) {
@@ -189,7 +193,7 @@ impl BrokerSettings {
                 place = next;
             }
         }
-        // Pulsar's defaults where only a part of these is set.
+        // If only some fields of these policies are set, the other fields get Pulsar's defaults.
         for (property, part, value) in [
             ("autoTopicCreationOverride", "allowAutoTopicCreation", json!(true)),
             ("clusterSubscribeRate", "ratePeriodInSecond", json!(30)),
@@ -210,14 +214,15 @@ impl BrokerSettings {
     }
 }
 
-/// A value that does not fit was written by another program, and is ignored.
+/// Sets the policy if it is unset. A value that cannot be deserialized was written by another program, and is
+/// ignored.
 fn fill<T: DeserializeOwned>(policy: &mut Option<T>, value: Value) {
     if policy.is_none() {
         *policy = serde_json::from_value(value).ok();
     }
 }
 
-/// Adds the parts of an object that are not there yet.
+/// Merges the fields of `value` into a policy object, without overwriting existing fields.
 fn join(policies: &mut Policies, property: String, value: Value) {
     let (there, Value::Object(parts)) = (policies.others.entry(property).or_insert(Value::Null), value)
     else {
@@ -233,11 +238,11 @@ fn join(policies: &mut Policies, property: String, value: Value) {
 }
 
 impl NamespaceStore {
-    /// The settings as stored now, or as they were read since the last change.
+    /// Returns the current dynamic settings. The result is cached until the next policy change.
     pub async fn broker_settings(&self) -> Result<Arc<BrokerSettings>, StoreError> {
         let changes = self.policy_changes().count();
-        let remembered = self.settings.lock().clone();
-        if let Some((_, settings)) = remembered.filter(|(at, _)| *at == changes) {
+        let cached = self.settings.lock().clone();
+        if let Some((_, settings)) = cached.filter(|(at, _)| *at == changes) {
             return Ok(settings);
         }
         let stored: Option<BTreeMap<String, String>> =
@@ -245,27 +250,29 @@ impl NamespaceStore {
         let mut texts = (*self.started_with).clone();
         texts.extend(stored.unwrap_or_default());
         let settings = Arc::new(BrokerSettings { texts });
-        let mut remembered = self.settings.lock();
-        *remembered = Some((changes, Arc::clone(&settings)));
+        let mut cached = self.settings.lock();
+        *cached = Some((changes, Arc::clone(&settings)));
         Ok(settings)
     }
 
-    /// What operators have set.
+    /// Returns the settings that operators have set, without defaults. Despite its name, this function only
+    /// reads.
     pub async fn set_broker_settings(&self) -> Result<BTreeMap<String, String>, StoreError> {
         Ok(self.records.get(layout::DYNAMIC_CONFIGURATION).await?.unwrap_or_default())
     }
 
-    /// Changes a setting of all brokers, or with `None` gives back its default.
+    /// Changes a dynamic setting for all brokers. `None` restores the default.
     pub async fn set_broker_setting(&self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
         let found = SETTINGS.iter().find(|(setting, ..)| *setting == name);
         let Some((_, kind, _)) = found else {
             let text = format!(
-                "{name} is no setting that can be changed while brokers run; see list-dynamic-config"
+                "{name} is not a dynamic setting; list-dynamic-config shows the settings that can be \
+                 changed at runtime"
             );
             return Err(StoreError::Invalid(text));
         };
         if text.is_some_and(|text| kind.parse(text).is_none()) {
-            return Err(StoreError::Invalid(format!("{name} is {}", kind.called())));
+            return Err(StoreError::Invalid(format!("{name} must be {}", kind.describe())));
         }
         let change = |texts: &mut BTreeMap<String, String>| {
             match text {
@@ -274,11 +281,11 @@ impl NamespaceStore {
             }
             Ok(())
         };
-        let what = "the settings of brokers";
+        let what = "the dynamic broker configuration";
         self.records.upsert(layout::DYNAMIC_CONFIGURATION, what, change).await.map(drop)
     }
 
-    /// The namespace's policies, completed by the brokers' settings.
+    /// Returns the namespace's effective policies: its own, with unset ones filled from the broker settings.
     pub async fn policies_in_force(&self, name: &NamespaceName) -> Result<Option<Policies>, StoreError> {
         let Some(mut policies) = self.namespace(name).await? else { return Ok(None) };
         let mut settings = self.broker_settings().await?;
@@ -301,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_holds_where_a_namespace_says_nothing() {
+    fn a_setting_applies_where_the_namespace_has_no_policy() {
         let settings = settings(&[
             ("ttlDurationDefaultInSeconds", "60"),
             ("maxProducersPerTopic", "5"),
@@ -339,7 +346,11 @@ mod tests {
             let rule = completed(name, text).auto_topic_creation.expect("a rule");
             assert!(rule.allow_auto_topic_creation, "{name}");
         }
-        assert_eq!(completed("defaultNumPartitions", "-1"), Policies::default(), "no such number");
+        assert_eq!(
+            completed("defaultNumPartitions", "-1"),
+            Policies::default(),
+            "an invalid number is ignored"
+        );
         let rate = &completed("subscribeThrottlingRatePerConsumer", "5").others["clusterSubscribeRate"];
         assert_eq!(rate["here"]["ratePeriodInSecond"], 30);
     }

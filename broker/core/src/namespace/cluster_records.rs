@@ -1,5 +1,5 @@
-//! Changes to clusters, failure domains and resource groups that depend on what is stored. Each one is conditional on the
-//! records that it has read, so that concurrent changes neither overwrite nor contradict each other.
+//! Updates clusters, failure domains and resource groups. Each update is conditional on the records that it
+//! has read, so that concurrent updates neither overwrite nor contradict each other.
 
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
@@ -13,17 +13,17 @@ use super::records::put;
 use super::store::NamespaceStore;
 use crate::balance::FailureDomain;
 
-/// Lost races in a row before giving up.
+/// Maximum number of compare-and-set attempts for one update.
 const ATTEMPTS: usize = 16;
 
-/// The failure domain that a broker is in already.
+/// The error for a broker that already belongs to another failure domain.
 pub struct DomainConflict {
     pub broker: String,
     pub domain: String,
 }
 
 impl NamespaceStore {
-    /// Sets one property of a cluster's record, and keeps the others as they are at that moment.
+    /// Atomically sets one property of a cluster's record, and leaves the other properties unchanged.
     pub async fn set_cluster_property(
         &self,
         cluster: &str,
@@ -37,7 +37,7 @@ impl NamespaceStore {
         self.records.update(&layout::cluster(cluster), &format!("cluster {cluster}"), set).await.map(drop)
     }
 
-    /// Creates or replaces a failure domain, unless one of its brokers is in another one.
+    /// Creates or replaces a failure domain, unless one of its brokers belongs to another domain.
     pub async fn set_failure_domain(
         &self,
         cluster: &str,
@@ -65,10 +65,10 @@ impl NamespaceStore {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(StoreError::Contended(format!("the failure domains of cluster {cluster}")))
+        Err(StoreError::Contended(format!("the failure domain list of cluster {cluster}")))
     }
 
-    /// Puts a namespace into a resource group. If this succeeds, a concurrent deletion of the group fails.
+    /// Adds a namespace to a resource group. If this succeeds, a concurrent deletion of the group fails.
     pub async fn join_resource_group(
         &self,
         namespace: &NamespaceName,
@@ -84,7 +84,8 @@ impl NamespaceStore {
             Ok(())
         };
         self.update_namespace(namespace, join).await?;
-        // The new version makes a deletion look at the namespaces again.
+        // Rewriting the group's record changes its version, which makes a concurrent deletion check the
+        // namespaces again.
         let outcome = self.records.update(&key, &what, |_: &mut Value| Ok(())).await;
         if let Err(StoreError::NotFound(_)) = outcome {
             let undo = |policies: &mut Policies| {
@@ -108,7 +109,8 @@ impl NamespaceStore {
             for namespace in self.all_namespaces().await? {
                 if self.namespace(&namespace).await?.is_some_and(|policies| is_member(&policies, group)) {
                     return Err(StoreError::Invalid(format!(
-                        "namespace {namespace} is in {what}; take it out first"
+                        "{what} is in use by namespace {namespace}; remove the namespace from the group \
+                         first"
                     )));
                 }
             }

@@ -1,4 +1,4 @@
-//! The policies that all topics of a namespace share, read from its records.
+//! Reads the policies that all topics of a namespace share.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) struct CommonPolicies {
 }
 
 impl CommonPolicies {
-    /// What holds for the topic with these policies of its own.
+    /// Returns the effective policies of a topic whose topic-level policies are `own`.
     pub(super) fn with(&self, own: &Map<String, Value>) -> TopicPolicies {
         self.ceilings.cap(TopicPolicies {
             isolation: self.isolation.clone(),
@@ -39,7 +39,7 @@ impl CommonPolicies {
         clusters.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
     }
 
-    /// What holds for new schemas of that topic.
+    /// Returns the rule for new schemas of a topic whose topic-level policies are `own`.
     pub(super) fn schema_rule(&self, own: &Map<String, Value>) -> Rule {
         let find = |name: &str| own.get(name).or_else(|| self.policies.get(name));
         let text = |name: &str| find(name).and_then(Value::as_str).filter(|text| *text != "UNDEFINED");
@@ -55,7 +55,7 @@ impl CommonPolicies {
 }
 
 impl NamespaceStore {
-    /// As stored now.
+    /// Reads the namespace's shared policies from the metadata store.
     pub(super) async fn common_policies(
         &self,
         namespace: &NamespaceName,
@@ -70,7 +70,7 @@ impl NamespaceStore {
             Some(policies) => as_object(serde_json::to_value(policies)),
             None => Map::new(),
         };
-        of_cluster(&mut policies, self.own_cluster());
+        select_cluster_values(&mut policies, self.own_cluster());
         let group = group.unwrap_or_default();
         let named = |names: &Option<String>| names.clone().unwrap_or_default();
         let isolation = Isolation::named(&named(&group.primary), &named(&group.secondary));
@@ -82,7 +82,8 @@ impl NamespaceStore {
         Ok(CommonPolicies { policies, isolation, resource_groups, ceilings, grants })
     }
 
-    /// The ceilings for a tenant, or for its namespace that names the group `joined`.
+    /// Returns the upper limits that resource groups impose on a tenant, or on one of its namespaces that has
+    /// joined the group `joined`.
     pub(super) async fn ceilings(
         &self,
         tenant: &str,
@@ -91,8 +92,9 @@ impl NamespaceStore {
         Ok(Ceilings::new(self.resource_groups(tenant, joined).await?.iter().map(|(_, record)| record)))
     }
 
-    /// Returns the groups that exist among `cluster:NAME`, `tenant:NAME` and the one that a namespace has joined. The cluster's
-    /// limits are for its tenants, so they do not apply to the system's own topics.
+    /// Returns the resource groups that exist among `cluster:NAME`, `tenant:NAME` and the group that a
+    /// namespace has joined. The cluster's limits are meant for users, so they do not apply to the system
+    /// tenant.
     async fn resource_groups(
         &self,
         tenant: &str,
@@ -119,20 +121,21 @@ impl NamespaceStore {
         format!("cluster:{}", self.own_cluster().unwrap_or_default())
     }
 
-    /// As read since the last change: every new topic asks, and mostly there are none.
+    /// Returns the names of all resource groups. The list is cached until the next policy change, because
+    /// every new topic needs it and it is usually empty.
     async fn resource_group_names(&self) -> Result<Arc<[String]>, StoreError> {
-        let remembered = || self.group_names.lock();
+        let cached = || self.group_names.lock();
         let changes = self.policy_changes().count();
-        if let Some((_, names)) = remembered().clone().filter(|(at, _)| *at == changes) {
+        if let Some((_, names)) = cached().clone().filter(|(at, _)| *at == changes) {
             return Ok(names);
         }
         let names: Arc<[String]> = self.settings(layout::RESOURCE_GROUPS).await?.into();
-        *remembered() = Some((changes, Arc::clone(&names)));
+        *cached() = Some((changes, Arc::clone(&names)));
         Ok(names)
     }
 }
 
-/// Records are JSON objects.
+/// Returns the fields of a JSON object, or an empty map for anything else.
 fn as_object(value: serde_json::Result<Value>) -> Map<String, Value> {
     match value {
         Ok(Value::Object(object)) => object,
@@ -140,9 +143,9 @@ fn as_object(value: serde_json::Result<Value>) -> Map<String, Value> {
     }
 }
 
-/// Replaces each property that holds one value a cluster by the value of this cluster, as a topic's own policies have it. Without
-/// a name it is the first one.
-fn of_cluster(policies: &mut Map<String, Value>, cluster: Option<&str>) {
+/// Replaces each per-cluster property with the value for `cluster`, which is the form that topic-level
+/// policies use. Without a cluster name, the first value is used.
+fn select_cluster_values(policies: &mut Map<String, Value>, cluster: Option<&str>) {
     for name in BY_CLUSTER {
         let Some(Value::Object(values)) = policies.get_mut(name) else { continue };
         let own = match cluster {
@@ -160,11 +163,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cluster_has_its_own() {
+    fn per_cluster_policies_resolve_to_the_value_of_this_cluster() {
         let record = json!({"topicDispatchRate": {"eu": {"a": 1}, "us": {"a": 2}}, "other": {"eu": 1}});
         let of = |cluster| {
             let mut policies = record.as_object().cloned().expect("an object");
-            of_cluster(&mut policies, cluster);
+            select_cluster_values(&mut policies, cluster);
             assert_eq!(policies["other"], record["other"]);
             policies.remove("topicDispatchRate")
         };

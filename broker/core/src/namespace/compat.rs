@@ -1,4 +1,4 @@
-//! Released items that the product does not use.
+//! Keeps released items that the product itself does not use.
 //!
 //! Only code written against a release uses them. No other module may depend on this one.
 
@@ -17,7 +17,7 @@ use super::{Boundaries, LoadError, Mode, NamespaceStore, StoreError, Target, Top
 use super::{partitions, policy_watch};
 use crate::service::BrokerService;
 
-/// Applies changed policies to the topics in memory, from this call until the store ends.
+/// Applies changed policies to the loaded topics, from this call until the metadata store shuts down.
 #[deprecated(note = "use `namespace::follow_policies`")]
 pub fn follow(
     metadata: SharedMetadata,
@@ -71,7 +71,7 @@ impl NamespaceStore {
     /// Removes the record of a partitioned topic. The caller deletes the partitions first.
     #[deprecated(note = "delete the topic through the admin API")]
     pub async fn delete_partitioned(&self, topic: &TopicName) -> Result<(), StoreError> {
-        self.records.delete(&layout::partitioned_topic(topic), &partitions::called(topic)).await
+        self.records.delete(&layout::partitioned_topic(topic), &partitions::describe(topic)).await
     }
 }
 

@@ -1,36 +1,38 @@
-//! Why a record could not be read or changed, or a topic not be served.
+//! Defines the errors for accessing metadata records and loading topics.
 
 use magnetar_broker_message::schemas::Incompatible;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::{InvalidName, NamespaceName, TopicName};
 
-/// Why a record was not read or changed.
+/// The reason why a metadata record could not be read or changed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// It, or what it belongs to, does not exist.
+    /// The object or its parent does not exist.
     #[error("{0} does not exist")]
     NotFound(String),
-    #[error("{0} exists already; use it, or choose another name")]
+    #[error("{0} already exists; use it, or choose another name")]
     Exists(String),
-    /// Something still lives below it.
-    #[error("{0} is not empty; delete what is in it first")]
+    /// The tenant still has namespaces, or the namespace still has topics.
+    #[error("{0} is not empty; delete its contents first")]
     NotEmpty(String),
     /// The new value is not allowed.
     #[error("{0}")]
     Invalid(String),
-    /// A schema may not follow those that are there.
+    /// The schema is invalid or incompatible with the topic's existing schemas.
     #[error(transparent)]
     Schema(#[from] Incompatible),
-    /// Others keep changing the record.
-    #[error("{0} is being changed by somebody else; try again")]
+    /// Concurrent writers kept changing the record. The operation can be retried.
+    #[error("{0} is being changed concurrently; retry the request")]
     Contended(String),
-    /// A record that is not what Pulsar keeps there.
-    #[error("record {key} is damaged: {reason}")]
+    /// The stored record cannot be decoded.
+    #[error("record {key} in the metadata store is corrupt: {reason}")]
     Corrupt { key: String, reason: String },
+    /// The metadata store failed. The relay of every release recognizes this error by the prefix `metadata`, so
+    /// this message must keep the prefix, and no other variant's message may start with it.
     #[error("metadata store: {0}")]
     Metadata(String),
-    /// No broker serves the topic right now: look it up again.
+    /// No broker serves the topic at the moment. The client should repeat the lookup.
     #[error("{0}")]
     Unplaced(String),
 }
@@ -41,18 +43,18 @@ impl From<MetadataError> for StoreError {
     }
 }
 
-/// Why a topic is not served.
+/// The reason why a topic could not be loaded.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LoadError {
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
     #[error("namespace {0} does not exist; create it, or use another one")]
     UnknownNamespace(NamespaceName),
-    #[error("topic {0} does not exist and may not be created by its first use; create it first")]
+    #[error("topic {0} does not exist and cannot be auto-created; create it first")]
     NotFound(TopicName),
-    #[error("topic {topic} has only {partitions} partitions; look its metadata up again")]
+    #[error("topic {topic} has only {partitions} partitions; refresh its partition metadata")]
     NoSuchPartition { topic: TopicName, partitions: u32 },
-    #[error("topic {0} is partitioned; use its partitions, as clients do after asking for its metadata")]
+    #[error("topic {0} is partitioned; fetch its partition metadata and use the individual partitions")]
     Partitioned(TopicName),
     #[error("topic {0} is not served by this broker; look it up again")]
     NotServed(TopicName),

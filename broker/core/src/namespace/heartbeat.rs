@@ -1,7 +1,8 @@
-//! The topics by which brokers test themselves: one for each broker, served by it whatever bundles it has.
+//! Names the heartbeat topics that brokers use for health checks. Each broker serves its own heartbeat topic,
+//! regardless of the bundles that it owns.
 //!
-//! They lie in namespaces that are stored nowhere (as Pulsar's heartbeat namespaces do), so no policy holds for them, no list
-//! shows them, and no bundle takes them along.
+//! As in Pulsar, the namespaces of these topics have no metadata record. No policy applies to the topics,
+//! they appear in no topic list, and they do not move with a bundle.
 
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part};
@@ -10,19 +11,21 @@ use super::bootstrap::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::store::NamespaceStore;
 
-/// Another name than that of Pulsar's heartbeats, which belong to its brokers.
+/// The local name of heartbeat topics. It differs from Pulsar's, because those topics belong to Pulsar's
+/// brokers.
 const TOPIC: &str = "magnetar-healthcheck";
 
-/// The topic of a broker by its id, `host:port`. `None`: the id cannot be part of a name.
+/// Returns the heartbeat topic of the broker with this id (`host:port`), or `None` if the id is not valid in
+/// a namespace name.
 pub fn heartbeat_of(broker: &str) -> Option<TopicName> {
-    // Around an IPv6 address.
+    // The brackets around an IPv6 address are not valid in a name.
     let namespace = broker.replace(['[', ']'], "");
     check_part(&namespace, "broker").ok()?;
     let namespace = NamespaceName::new(SYSTEM_TENANT, &namespace).ok()?;
     TopicName::new(Domain::Persistent, namespace, TOPIC).ok()
 }
 
-/// Whether a topic is one of these.
+/// Returns whether the topic is a broker's heartbeat topic.
 pub fn is_heartbeat(topic: &TopicName) -> bool {
     topic.local() == TOPIC
         && topic.namespace().tenant() == SYSTEM_TENANT
@@ -31,7 +34,7 @@ pub fn is_heartbeat(topic: &TopicName) -> bool {
 }
 
 impl NamespaceStore {
-    /// Those that are stored, also of brokers that are gone.
+    /// Returns all stored heartbeat topics, including those of brokers that have left the cluster.
     pub async fn heartbeats(&self) -> Result<Vec<TopicName>, StoreError> {
         let namespaces = self.records.names(&format!("{}/{SYSTEM_TENANT}", layout::MANAGED_LEDGERS)).await?;
         let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! The records of a cluster's isolation policies and failure domains.
+//! Reads and writes a cluster's namespace isolation policies and failure domains.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use super::store::NamespaceStore;
 use crate::balance::{FailureDomain, IsolationPolicies};
 
 impl NamespaceStore {
-    /// The policies; none for a cluster without any.
+    /// Returns the cluster's namespace isolation policies. The map is empty if there are none.
     pub async fn isolation(&self, cluster: &str) -> Result<IsolationPolicies, StoreError> {
         Ok(self.records.get(&layout::isolation_policies(cluster)).await?.unwrap_or_default())
     }
 
-    /// Which brokers are likely to fail together, by name.
+    /// Returns the cluster's failure domains, by name.
     pub async fn failure_domains(
         &self,
         cluster: &str,
@@ -28,7 +28,8 @@ impl NamespaceStore {
         Ok(domains)
     }
 
-    /// Changes the policies atomically; `change` may run several times. The cluster must exist.
+    /// Changes the cluster's isolation policies atomically. `change` may run several times. The cluster must
+    /// exist.
     pub async fn change_isolation(
         &self,
         cluster: &str,
@@ -41,7 +42,7 @@ impl NamespaceStore {
             change(policies);
             Ok(())
         };
-        let what = format!("the isolation policies of cluster {cluster}");
+        let what = format!("the isolation policy record of cluster {cluster}");
         self.records.upsert(&layout::isolation_policies(cluster), &what, change).await.map(drop)
     }
 }

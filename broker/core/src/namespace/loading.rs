@@ -1,4 +1,4 @@
-//! The registry's way to open topics.
+//! Defines the interface through which the topic registry loads topics.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -7,12 +7,14 @@ pub use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::TopicName;
 
-/// Opens a topic's task: the managed ledger recovered, cursors read. Fences the topic's previous owner.
+/// Loads a topic: recovers its managed ledger, reads its cursors and starts its task. Loading fences the
+/// topic's previous owner.
 pub trait LoadTopic: Send + Sync + 'static {
     fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>>;
 
-    /// Loads the topic only if the conditions hold when it is taken over, and fails with [`TopicError::NotFound`] otherwise.
-    /// The registry always calls this method. The default suits loaders that store nothing: it ignores the conditions.
+    /// Loads the topic only if the conditions hold when its ledgers are taken over, and fails with
+    /// [`TopicError::NotFound`] otherwise. The registry always calls this method. The default implementation
+    /// ignores the conditions, which suits loaders that store nothing.
     fn load_if(
         &self,
         topic: TopicName,
@@ -22,7 +24,7 @@ pub trait LoadTopic: Send + Sync + 'static {
         self.load(topic, purpose)
     }
 
-    /// Called once the topic is in the registry, where changes of policies reach it.
+    /// Runs after the topic has been added to the registry, from which point it receives policy changes.
     fn loaded(&self, _topic: TopicName, _handle: Handle) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }

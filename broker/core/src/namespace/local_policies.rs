@@ -1,4 +1,5 @@
-//! Policies of a namespace that hold in this cluster only. They are kept in the record of its bundles (`/admin/local-policies`).
+//! Reads and writes the namespace policies that apply only in this cluster. They are stored in the same
+//! record as the namespace's bundles (`/admin/local-policies`).
 
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
@@ -11,19 +12,22 @@ use super::error::StoreError;
 use super::records::put;
 use super::store::NamespaceStore;
 
-/// Brokers change the record when they split bundles, operators now and then.
+/// Maximum number of compare-and-set attempts. Conflicts are rare, because only bundle splits and operators
+/// change the record.
 const ATTEMPTS: usize = 8;
 
-/// Property of the record.
+/// The property of the local policies that names the namespace's anti-affinity group.
 pub(super) const ANTI_AFFINITY: &str = "namespaceAntiAffinityGroup";
 
 impl NamespaceStore {
-    /// The group whose namespaces are served by as many brokers as there are; `None`: it is in none.
+    /// Returns the namespace's anti-affinity group, or `None` if it has none. The namespaces of a group are
+    /// spread over as many brokers as possible.
     pub async fn anti_affinity(&self, name: &NamespaceName) -> Result<Option<String>, StoreError> {
         self.local_policy(name, ANTI_AFFINITY).await
     }
 
-    /// Bundles that have an owner move when they are unloaded. The namespace must exist.
+    /// Sets or removes the namespace's anti-affinity group. Bundles that already have an owner move only when
+    /// they are unloaded. The namespace must exist.
     pub async fn set_anti_affinity(
         &self,
         name: &NamespaceName,
@@ -44,7 +48,8 @@ impl NamespaceStore {
         serde_json::from_value(value).map_err(|error| StoreError::Corrupt { key, reason: error.to_string() })
     }
 
-    /// Sets a property, or removes it. The namespace must exist.
+    /// Sets one property of the namespace's local policies, or removes it if `value` is `None`. The namespace
+    /// must exist.
     pub(super) async fn set_local_policy(
         &self,
         name: &NamespaceName,
@@ -78,6 +83,6 @@ impl NamespaceStore {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(StoreError::Contended(format!("the local policies of {}", what())))
+        Err(StoreError::Contended(format!("the local policy record of {}", what())))
     }
 }

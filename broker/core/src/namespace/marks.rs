@@ -1,10 +1,12 @@
-//! Deletion marks: the durable record that a tenant, a namespace or a topic is being deleted.
+//! Stores deletion marks: durable records that a tenant, a namespace or a topic is being deleted.
 //!
-//! The mark is written before anything is deleted, and is removed in the deletion's last transaction. It has three uses:
+//! The mark is written before anything is deleted, and is removed in the deletion's last transaction. It has
+//! three uses:
 //!
-//! - Every transaction that creates or opens something checks that the mark is missing, so nothing new appears.
-//! - Every transaction that deletes a record checks that the mark is unchanged, so a stalled broker cannot delete what belongs
-//!   to a later tenant, namespace or topic of the same name.
+//! - Every transaction that creates or opens something checks that the mark is missing, so nothing new
+//!   appears.
+//! - Every transaction that deletes a record checks that the mark is unchanged, so a stalled broker cannot
+//!   delete the data of a later tenant, namespace or topic of the same name.
 //! - The marks are the list of deletions to finish after a crash.
 //!
 //! The key is `/magnetar/deletions/<encoded name>`, and the value is `{"version": 1, "mode": "forced"}`.
@@ -21,20 +23,21 @@ use super::policies::{PartitionedTopicMetadata, Policies};
 use super::records::put;
 use super::store::NamespaceStore;
 
-/// The parent key of all marks.
+/// The parent key of all deletion marks.
 pub(super) const MARKS: &str = "/magnetar/deletions";
 
 const FORMAT_VERSION: u32 = 1;
 
-/// Attempts to write a mark while other brokers write the same one.
+/// Maximum number of attempts to write a deletion mark while other brokers write the same one.
 const ATTEMPTS: usize = 8;
 
-/// The subject of a deletion.
+/// The tenant, namespace or topic that a deletion applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Target {
     Tenant(String),
     Namespace(NamespaceName),
-    /// A plain topic, a partitioned topic or a single partition. A scalable topic has the mark in its own record.
+    /// A non-partitioned topic, a partitioned topic or a single partition. A scalable topic keeps its
+    /// deletion mark in its own record instead.
     Topic(TopicName),
 }
 
@@ -56,7 +59,7 @@ struct Stored {
     mode: Mode,
 }
 
-/// A mark as it was read.
+/// A deletion mark, with the version at which it was read.
 #[derive(Clone, Debug)]
 pub(crate) struct Mark {
     pub(crate) target: Target,
@@ -92,22 +95,22 @@ impl Target {
         }
     }
 
-    /// Returns the check that the target is not being deleted.
+    /// Returns a transaction check that passes only if the target is not being deleted.
     pub(super) fn is_unmarked(&self) -> Op {
         Op::Check { key: self.mark_key(), expect: Expect::Missing }
     }
 
-    /// Returns the write of a new mark.
+    /// Returns the operation that creates a deletion mark for the target.
     pub(crate) fn new_mark(&self, mode: Mode) -> Op {
         self.put_mark(mode, Expect::Missing)
     }
 
     fn put_mark(&self, mode: Mode, expect: Expect) -> Op {
         put(&self.mark_key(), &Stored { version: FORMAT_VERSION, mode }, expect)
-            .expect("a mark has a JSON form")
+            .expect("a deletion mark always serializes to JSON")
     }
 
-    /// Returns the error for new use of the target. Clients retry it.
+    /// Returns the retriable error for an attempt to use the target while it is being deleted.
     pub(super) fn being_deleted(&self) -> StoreError {
         StoreError::Unplaced(format!("{self} is being deleted; retry when the deletion has finished"))
     }
@@ -124,7 +127,7 @@ impl fmt::Display for Target {
 }
 
 impl Mark {
-    /// Returns the check that this deletion has not finished yet.
+    /// Returns a transaction check that passes only while this deletion is unfinished.
     pub(crate) fn fence(&self) -> Op {
         Op::Check { key: self.target.mark_key(), expect: Expect::Version(self.version) }
     }
@@ -146,7 +149,7 @@ impl NamespaceStore {
         Ok(Some(Mark { target: target.clone(), mode: stored.mode, version }))
     }
 
-    /// Returns everything that is being deleted.
+    /// Returns all tenants, namespaces and topics that are being deleted.
     pub(crate) async fn marked(&self) -> Result<Vec<Target>, StoreError> {
         let names = self.records.names(MARKS).await?;
         Ok(names.iter().filter_map(|name| Target::of_mark_key(&format!("{MARKS}/{name}"))).collect())
@@ -157,8 +160,8 @@ impl NamespaceStore {
         Ok(self.mark_of(&mark.target).await?.is_none_or(|now| now.version != mark.version))
     }
 
-    /// Marks a tenant, a namespace or a partitioned topic, or returns the mark that it already has. `fence` is checked in the
-    /// same transaction. The result is `NotFound` if the target does not exist.
+    /// Marks a tenant, a namespace or a partitioned topic for deletion, or returns its existing mark. `fence`
+    /// is checked in the same transaction. Fails with `NotFound` if the target does not exist.
     pub(crate) async fn mark(
         &self,
         target: &Target,
@@ -215,7 +218,8 @@ impl NamespaceStore {
         self.set_deleted(&mark.target, false, &[mark.removal()]).await
     }
 
-    /// Ends a deletion: removes the mark together with the target's own record. Everything else must be gone.
+    /// Completes a deletion by removing the mark together with the target's own record. All other data of the
+    /// target must already be deleted.
     pub(crate) async fn finish(&self, mark: &Mark) -> Result<(), StoreError> {
         assert_ne!(mark.mode, Mode::IfEmpty, "only a confirmed deletion is finished");
         if let Target::Namespace(name) = &mark.target
@@ -225,7 +229,8 @@ impl NamespaceStore {
         }
         let key = mark.target.record_key();
         let has_record = match &mark.target {
-            // A partitioned topic without the flag only shares its name with the plain topic that was deleted.
+            // A partitioned topic without the `deleted` flag only shares its name with the deleted
+            // non-partitioned topic, so its record stays.
             Target::Topic(name) => self.partitions(name).await?.is_some_and(|record| record.deleted),
             Target::Tenant(_) | Target::Namespace(_) => self.records.exists(&key).await?,
         };
@@ -233,8 +238,8 @@ impl NamespaceStore {
         self.write_for(&mark.target, [mark.removal()].into_iter().chain(record).collect()).await
     }
 
-    /// Sets the flag `deleted` in the target's record, in one transaction with `ops`. The flag is Apache Pulsar's way to refuse
-    /// new use, and older brokers obey it too. A tenant's record has no such flag.
+    /// Sets the `deleted` flag in the target's record, in one transaction with `ops`. Apache Pulsar uses this
+    /// flag to reject new use, and older brokers honour it too. A tenant's record has no such flag.
     async fn set_deleted(&self, target: &Target, deleted: bool, ops: &[Op]) -> Result<(), StoreError> {
         let key = target.record_key();
         let what = target.to_string();

@@ -1,6 +1,8 @@
-//! The name of the cluster that the metadata belongs to. It keeps brokers of other clusters out.
+//! Stores the name of the cluster that the metadata belongs to, so that brokers of other clusters cannot
+//! join.
 //!
-//! The records below `/admin/clusters` do not have it: every cluster that is replicated to has one.
+//! The records below `/admin/clusters` cannot provide the name, because every replication target has a record
+//! there too.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +14,10 @@ use super::error::StoreError;
 use super::policies::{Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
 
-/// Not a cluster: old tools of Pulsar write it beside the real ones.
+/// The name of a pseudo-cluster that old Pulsar tools write next to the real clusters.
 const GLOBAL: &str = "global";
 
-/// The name in the metadata, or `first` if there is none yet.
+/// Returns the cluster name that is stored in the metadata, or `first` if there is none yet.
 pub async fn cluster_name(metadata: &SharedMetadata, first: &str) -> Result<String, StoreError> {
     let named = match cluster::name(metadata).await? {
         Some(named) => Some(named),
@@ -24,23 +26,25 @@ pub async fn cluster_name(metadata: &SharedMetadata, first: &str) -> Result<Stri
     Ok(named.unwrap_or_else(|| first.to_owned()))
 }
 
-/// `Invalid`, with both names, if the metadata belongs to another cluster. The first broker gives it its name.
+/// Checks that the metadata belongs to the cluster `name`, and fails with `Invalid` otherwise. The first
+/// broker to start stores its cluster's name.
 pub(super) async fn check_name(metadata: &SharedMetadata, name: &str) -> Result<(), StoreError> {
     let mut named = cluster_name(metadata, name).await?;
     if named == name {
-        // Another broker may have been faster, and of another cluster.
+        // A broker of another cluster may have stored its name first.
         named = cluster::name_once(metadata, name).await?;
     }
     if named == name {
         return Ok(());
     }
     Err(StoreError::Invalid(format!(
-        "this metadata belongs to cluster {named}; start with --cluster {named}, or name the metadata store of cluster {name}"
+        "the metadata store belongs to cluster {named}; start with --cluster {named}, or use the metadata \
+         store of cluster {name}"
     )))
 }
 
-/// For metadata older than the name: another cluster that it belongs to. The records of the system's tenant and namespace name the
-/// cluster that they were made for.
+/// Infers the cluster of metadata that predates the stored name, from the clusters that the system tenant and
+/// namespace list. Returns `None` if that cluster is `name` or no cluster exists.
 async fn named_by_records(metadata: &SharedMetadata, name: &str) -> Result<Option<String>, StoreError> {
     let records = Records { metadata: metadata.clone(), changes: PolicyChanges::default() };
     let mut clusters = records.names(layout::CLUSTERS).await?;

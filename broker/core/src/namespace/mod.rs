@@ -1,7 +1,8 @@
-//! The records of clusters, tenants, namespaces and topics, the topics in memory, and which broker serves what.
+//! Manages the metadata records of clusters, tenants, namespaces and topics, the loaded topics, and bundle
+//! ownership.
 //!
-//! The protocol and the admin API call it for every name a client mentions. It must never know of commands, HTTP or
-//! entries. Records live in the metadata store in the form in which Pulsar keeps them there.
+//! The protocol handlers and the admin API call this module to resolve every name that a client uses. It must
+//! never depend on commands, HTTP or entries. Records are stored in the metadata store in Pulsar's format.
 
 mod bookie_affinity;
 mod bootstrap;
@@ -59,7 +60,7 @@ pub use policies::{
 };
 pub use policy_cache::PolicyCache;
 pub use policy_watch::follow_policies;
-pub(crate) use policy_watch::tell_policies;
+pub(crate) use policy_watch::refresh_policies;
 pub use records::PolicyChanges;
 pub use registry::{AutoCreate, TopicRegistry};
 pub(crate) use scalable_topics::scalable_topic_of;

@@ -1,4 +1,5 @@
-//! Partitioned topics: a record that says how many topics named `…-partition-N` belong together.
+//! Manages the records of partitioned topics. A record holds the number of `…-partition-N` topics that form
+//! one partitioned topic.
 
 use magnetar_broker_log::managed_ledger::StoredLedgers;
 use magnetar_common::layout;
@@ -19,15 +20,16 @@ const INCARNATION: &str = "magnetarIncarnation";
 /// The counter that incarnations of partitioned topics are taken from.
 const INCARNATIONS: &str = "/counters/partitioned-topic";
 
-/// Records read at a time when a topic's stored partitions are listed. Their cursors' records lie between them.
-const PAGE: usize = 256;
+/// Number of records per read when a topic's stored partitions are listed. Cursor records are interleaved
+/// with those of the partitions.
+const PAGE_SIZE: usize = 256;
 
-pub(super) fn called(topic: &TopicName) -> String {
+pub(super) fn describe(topic: &TopicName) -> String {
     format!("partitioned topic {topic}")
 }
 
 impl NamespaceStore {
-    /// `None`: not partitioned, or no such topic.
+    /// Returns a partitioned topic's metadata, or `None` if the topic is not partitioned or does not exist.
     pub async fn partitions(
         &self,
         topic: &TopicName,
@@ -64,22 +66,23 @@ impl NamespaceStore {
         let mut partitions = Vec::new();
         let mut after: Option<String> = None;
         loop {
-            let page = self.records.metadata.scan(prefix, after.as_deref(), PAGE).await?;
+            let page = self.records.metadata.scan(prefix, after.as_deref(), PAGE_SIZE).await?;
             for (key, _) in &page {
                 let partition = key[prefix.len()..].parse().ok().map(|number| topic.with_partition(number));
-                // A name such as `t-partition-01` is a plain topic.
+                // A name such as `t-partition-01` is a non-partitioned topic, not partition 1.
                 partitions.extend(partition.filter(|name| {
                     name.partition().is_some() && layout::managed_ledger(&name.managed_ledger_name()) == *key
                 }));
             }
-            if page.len() < PAGE {
+            if page.len() < PAGE_SIZE {
                 return Ok(partitions);
             }
             after = page.last().map(|(key, _)| key.clone());
         }
     }
 
-    /// Names of a namespace's partitioned topics of one kind, sorted.
+    /// Returns the sorted names of a namespace's partitioned topics in one domain (persistent or
+    /// non-persistent).
     pub async fn partitioned_topics(
         &self,
         domain: Domain,
@@ -89,8 +92,8 @@ impl NamespaceStore {
         Ok(parse_topics(domain, namespace, &self.records.names(&parent).await?))
     }
 
-    /// Writes the record; the partitions themselves appear on first use. The namespace must exist, and no plain topic
-    /// of that name.
+    /// Creates a partitioned topic's record. The partitions themselves are created on first use. The
+    /// namespace must exist, and no non-partitioned topic may have the same name.
     pub async fn create_partitioned(
         &self,
         topic: &TopicName,
@@ -100,7 +103,8 @@ impl NamespaceStore {
         self.create_partitioned_with(topic, metadata, partitions_max, None).await
     }
 
-    /// Does the same, and sets policies of the topic in the same transaction. Other policies that were set in advance stay.
+    /// Creates a partitioned topic and sets its topic-level policies in the same transaction. Other policies
+    /// that were set in advance are kept.
     pub async fn create_with_policies(
         &self,
         topic: &TopicName,
@@ -138,7 +142,7 @@ impl NamespaceStore {
         }
         self.check_regular(topic).await?;
         self.check_no_surplus_partition(topic, metadata.partitions).await?;
-        self.check_room_for(topic, metadata.partitions).await?;
+        self.check_topic_limit_for(topic, metadata.partitions).await?;
         let mut record = metadata.clone();
         let incarnation = self.records.metadata.next_sequence(INCARNATIONS).await? + 1;
         record.others.insert(INCARNATION.into(), incarnation.into());
@@ -151,18 +155,19 @@ impl NamespaceStore {
         ops.extend(beside);
         let namespace = Target::Namespace(topic.namespace().clone());
         self.records
-            .create_in(&namespace, &layout::partitioned_topic(topic), &record, &called(topic), &ops)
+            .create_in(&namespace, &layout::partitioned_topic(topic), &record, &describe(topic), &ops)
             .await
     }
 
-    /// A stored partition beyond the new topic's count would accept messages that no consumer of the topic reads.
+    /// Fails if a stored partition has an index beyond the new topic's partition count. Such a partition
+    /// would accept messages that no consumer of the topic reads.
     async fn check_no_surplus_partition(&self, topic: &TopicName, partitions: u32) -> Result<(), StoreError> {
         let stored = self.stored_partitions(topic).await?;
         let Some(surplus) = stored.iter().find(|name| name.partition() >= Some(partitions)) else {
             return Ok(());
         };
         if self.partitions(topic).await?.is_some() {
-            return Err(StoreError::Exists(called(topic)));
+            return Err(StoreError::Exists(describe(topic)));
         }
         Err(StoreError::Invalid(format!(
             "topic {surplus} exists and would not be one of the {partitions} partitions of {topic}; delete it, or create \
@@ -170,7 +175,7 @@ impl NamespaceStore {
         )))
     }
 
-    /// How many partitions there are, if [`Self::grow_partitions`] would be allowed.
+    /// Checks that [`Self::grow_partitions`] would be allowed, and returns the current number of partitions.
     pub async fn check_growth(
         &self,
         topic: &TopicName,
@@ -179,13 +184,13 @@ impl NamespaceStore {
     ) -> Result<u32, StoreError> {
         check_count(partitions, partitions_max)?;
         let record = self.partitions(topic).await?.filter(|record| !record.deleted);
-        let record = record.ok_or_else(|| StoreError::NotFound(called(topic)))?;
+        let record = record.ok_or_else(|| StoreError::NotFound(describe(topic)))?;
         check_grows(topic, record.partitions, partitions)?;
         self.check_room(topic.namespace(), partitions - record.partitions).await?;
         Ok(record.partitions)
     }
 
-    /// Raises the number of partitions; clients rely on it never shrinking.
+    /// Increases a topic's number of partitions. Clients rely on the number never decreasing.
     pub async fn grow_partitions(
         &self,
         topic: &TopicName,
@@ -195,16 +200,17 @@ impl NamespaceStore {
         check_count(partitions, partitions_max)?;
         let grow = |record: &mut PartitionedTopicMetadata| {
             if record.deleted {
-                return Err(StoreError::NotFound(called(topic)));
+                return Err(StoreError::NotFound(describe(topic)));
             }
             check_grows(topic, record.partitions, partitions)?;
             record.partitions = partitions;
             Ok(())
         };
-        self.records.update(&layout::partitioned_topic(topic), &called(topic), grow).await.map(drop)
+        self.records.update(&layout::partitioned_topic(topic), &describe(topic), grow).await.map(drop)
     }
 
-    /// Sets properties, and removes those without a value. The partitions have their own.
+    /// Sets a partitioned topic's properties, and removes those whose value is `None`. The partitions' own
+    /// properties are not changed.
     pub async fn change_partitioned_properties(
         &self,
         topic: &TopicName,
@@ -220,7 +226,7 @@ impl NamespaceStore {
             }
             Ok(())
         };
-        self.records.update(&layout::partitioned_topic(topic), &called(topic), change).await.map(drop)
+        self.records.update(&layout::partitioned_topic(topic), &describe(topic), change).await.map(drop)
     }
 }
 
@@ -228,12 +234,16 @@ fn check_grows(topic: &TopicName, from: u32, to: u32) -> Result<(), StoreError> 
     if to >= from {
         return Ok(());
     }
-    Err(StoreError::Invalid(format!("{topic} has {from} partitions; their number can only grow")))
+    Err(StoreError::Invalid(format!(
+        "{topic} has {from} partitions; the number of partitions can only be increased"
+    )))
 }
 
 fn check_count(partitions: u32, partitions_max: u32) -> Result<(), StoreError> {
     if (1..=partitions_max).contains(&partitions) {
         return Ok(());
     }
-    Err(StoreError::Invalid(format!("a topic may have 1 to {partitions_max} partitions, not {partitions}")))
+    Err(StoreError::Invalid(format!(
+        "the number of partitions must be between 1 and {partitions_max}, not {partitions}"
+    )))
 }

@@ -1,7 +1,8 @@
-//! The records of clusters, tenants, namespaces and partitioned topics, in Pulsar's JSON.
+//! Defines the records of clusters, tenants, namespaces and partitioned topics, in Pulsar's JSON format.
 //!
-//! A record holds what the broker acts on as fields, and carries everything else along unread: a newer broker or tool
-//! that shares the metadata loses nothing when this one changes a record.
+//! Each record has fields for the properties that the broker uses, and preserves all other properties
+//! unchanged. A newer broker or tool that shares the metadata therefore loses nothing when this broker
+//! updates a record.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use magnetar_common::bundles::Bundles;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Properties that this broker does not act on.
+/// The properties of a record that have no typed field. They are preserved when the record is rewritten.
 pub type Others = BTreeMap<String, Value>;
 
-/// Properties of a namespace's record that hold one value for each cluster.
+/// The properties of a namespace's record that hold one value per cluster.
 pub const BY_CLUSTER: [&str; 5] = [
     "publishMaxMessageRate",
     "topicDispatchRate",
@@ -21,7 +22,7 @@ pub const BY_CLUSTER: [&str; 5] = [
     "clusterSubscribeRate",
 ];
 
-/// Where a cluster can be reached.
+/// The service URLs of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterData {
@@ -37,7 +38,7 @@ pub struct ClusterData {
     pub others: Others,
 }
 
-/// Who may administer a tenant, and where its namespaces may live.
+/// A tenant's admin roles and the clusters that its namespaces may use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TenantInfo {
@@ -53,24 +54,24 @@ pub struct TenantInfo {
 pub struct Policies {
     pub replication_clusters: Vec<String>,
     pub bundles: Bundles,
-    /// Being deleted: nothing new may be created in it.
+    /// Whether the namespace is being deleted. If so, nothing new may be created in it.
     pub deleted: bool,
-    /// Unset: the broker's setting counts.
+    /// The namespace's override for topic auto-creation. With `None`, the broker's setting applies.
     #[serde(rename = "autoTopicCreationOverride", skip_serializing_if = "Option::is_none")]
     pub auto_topic_creation: Option<AutoTopicCreation>,
-    /// Unset: the broker's setting counts.
+    /// The namespace's override for subscription auto-creation. With `None`, the broker's setting applies.
     #[serde(rename = "autoSubscriptionCreationOverride", skip_serializing_if = "Option::is_none")]
     pub auto_subscription_creation: Option<AutoSubscriptionCreation>,
     #[serde(flatten)]
     pub others: Others,
 }
 
-/// Whether, and as what, a topic is created by its first use.
+/// The policy that decides whether a topic is created on first use, and whether it is partitioned.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AutoTopicCreation {
     pub allow_auto_topic_creation: bool,
-    /// `partitioned` or `non-partitioned`.
+    /// The type of auto-created topics: `partitioned` or `non-partitioned`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_type: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,10 +89,10 @@ pub struct AutoSubscriptionCreation {
     pub others: Others,
 }
 
-/// How many partitions a topic has.
+/// The metadata record of a partitioned topic.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PartitionedTopicMetadata {
-    /// At least 1; never shrinks.
+    /// Number of partitions. It is at least 1 and never decreases.
     pub partitions: u32,
     #[serde(default)]
     pub deleted: bool,

@@ -1,7 +1,8 @@
-//! A cache of policies: topics that are opened at the same time read those of their namespace once.
+//! Caches policies, so that topics that are loaded together read their namespace's policies only once.
 //!
-//! It is cleared when any policy changes: this broker notes what it writes, and [`follow_policies`](super::follow_policies) what
-//! others write. The latter also tells topics that were opened with outdated policies.
+//! Any policy change clears the cache. This broker records its own writes, and
+//! [`follow_policies`](super::follow_policies) records those of other brokers. That task also updates the
+//! topics that were loaded with outdated policies.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -20,37 +21,38 @@ use super::error::StoreError;
 use super::records::PolicyChanges;
 use super::store::NamespaceStore;
 
-/// Namespaces, and topics, in the cache: as many as may be handed over at once, at a few KiB each.
-const REMEMBERED_MAX: usize = 4096;
+/// Maximum number of namespaces, and of topics, in the cache. It covers a large bundle handover, at a few KiB
+/// per entry.
+const CACHED_MAX: usize = 4096;
 
-/// Clones share one cache.
+/// A cache of namespace and topic policies. Clones share the same cache.
 #[derive(Clone)]
 pub struct PolicyCache {
     store: NamespaceStore,
-    memory: Arc<Mutex<Memory>>,
+    memory: Arc<Mutex<CachedPolicies>>,
 }
 
 #[derive(Default)]
-struct Memory {
-    /// What is remembered was read after so many changes.
+struct CachedPolicies {
+    /// The policy change count for which the cached entries are valid.
     changes: u64,
     namespaces: HashMap<NamespaceName, Arc<CommonPolicies>>,
     topics: HashMap<TopicName, Arc<Map<String, Value>>>,
 }
 
 impl PolicyCache {
-    /// Notes the changes made through `store` and its clones.
+    /// Creates a cache that is cleared by every change made through `store` or its clones.
     pub fn new(store: NamespaceStore) -> Self {
         PolicyCache { store, memory: Arc::default() }
     }
 
-    /// What holds for a topic.
+    /// Returns a topic's effective policies.
     pub async fn of(&self, topic: &TopicName) -> Result<TopicPolicies, StoreError> {
         let (common, own) = try_join(self.common(topic.namespace()), self.own(topic)).await?;
         Ok(common.with(&own).of(topic))
     }
 
-    /// What would hold for it with these policies of its own.
+    /// Returns the effective policies that the topic would have if its topic-level policies were `own`.
     pub async fn with_own(
         &self,
         topic: &TopicName,
@@ -59,7 +61,7 @@ impl PolicyCache {
         Ok(self.common(topic.namespace()).await?.with(own))
     }
 
-    /// What holds for new schemas of a topic.
+    /// Returns the rule that applies to new schemas of a topic.
     pub async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, StoreError> {
         let (common, own) = try_join(self.common(topic.namespace()), self.own(topic)).await?;
         Ok(common.schema_rule(&own))
@@ -76,32 +78,33 @@ impl PolicyCache {
         Ok(groups)
     }
 
-    /// The clusters that serve a namespace, as far as it names any.
+    /// Returns the namespace's replication clusters. The list is empty if the namespace names none.
     pub async fn clusters(&self, namespace: &NamespaceName) -> Result<Vec<String>, StoreError> {
         Ok(self.common(namespace).await?.clusters())
     }
 
-    /// Who may do what in a namespace. One that does not exist has only its tenant's administrators.
+    /// Returns the permissions that are granted in a namespace. For a missing namespace, only the tenant's
+    /// administrators have permissions.
     pub async fn grants(&self, namespace: &NamespaceName) -> Result<Arc<Grants>, StoreError> {
         Ok(Arc::clone(&self.common(namespace).await?.grants))
     }
 
-    /// Where they are read from.
+    /// Returns the store from which the policies are read.
     pub fn store(&self) -> &NamespaceStore {
         &self.store
     }
 
-    /// Every change clears the cache.
+    /// Returns the counter of policy changes. Every change clears the cache.
     pub fn changes(&self) -> &PolicyChanges {
         self.store.policy_changes()
     }
 
-    /// The cache, cleared if policies have changed.
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    /// Locks the cache, and clears it first if policies have changed.
+    fn memory(&self) -> MutexGuard<'_, CachedPolicies> {
         let mut memory = self.memory.lock();
         let changes = self.changes().count();
         if memory.changes != changes {
-            *memory = Memory { changes, ..Memory::default() };
+            *memory = CachedPolicies { changes, ..CachedPolicies::default() };
         }
         memory
     }
@@ -115,12 +118,12 @@ impl PolicyCache {
         let read = Arc::new(self.store.common_policies(namespace).await?);
         let mut memory = self.memory();
         if memory.changes == before {
-            remember(&mut memory.namespaces, namespace.clone(), &read);
+            insert_bounded(&mut memory.namespaces, namespace.clone(), &read);
         }
         Ok(read)
     }
 
-    /// The record of a topic's own policies.
+    /// Returns a topic's topic-level policies, without those inherited from its namespace.
     pub async fn own(&self, topic: &TopicName) -> Result<Arc<Map<String, Value>>, StoreError> {
         let base = topic.whole();
         let known = self.memory().topics.get(&base).cloned();
@@ -131,14 +134,14 @@ impl PolicyCache {
         let read = Arc::new(self.store.topic_policies(&base).await?.unwrap_or_default());
         let mut memory = self.memory();
         if memory.changes == before {
-            remember(&mut memory.topics, base, &read);
+            insert_bounded(&mut memory.topics, base, &read);
         }
         Ok(read)
     }
 }
 
-fn remember<K: Eq + Hash, V>(known: &mut HashMap<K, Arc<V>>, key: K, read: &Arc<V>) {
-    if known.len() >= REMEMBERED_MAX {
+fn insert_bounded<K: Eq + Hash, V>(known: &mut HashMap<K, Arc<V>>, key: K, read: &Arc<V>) {
+    if known.len() >= CACHED_MAX {
         known.clear();
     }
     known.insert(key, Arc::clone(read));
@@ -178,7 +181,7 @@ mod tests {
         policies.others.insert("encryption_required".into(), yes.into());
     }
 
-    /// A namespace, and who reads its policies.
+    /// Creates a namespace and a cache of its policies.
     async fn world() -> (SharedMetadata, NamespaceStore, PolicyCache, TopicName) {
         let metadata: SharedMetadata = Arc::new(MemoryStore::new());
         let topic: TopicName = "persistent://public/default/t".parse().expect("a name");
@@ -188,7 +191,7 @@ mod tests {
         (metadata, store, recent, topic)
     }
 
-    /// As another broker does.
+    /// Writes the namespace's policies directly to the metadata store, as another broker would.
     async fn put(metadata: &SharedMetadata, topic: &TopicName, yes: bool, expect: Expect) {
         let mut policies = Policies::default();
         required(&mut policies, yes);
@@ -201,17 +204,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_read_holds_until_the_watch_tells_of_a_change() {
+    async fn cached_policies_are_used_until_the_watch_reports_a_change() {
         let (metadata, _, recent, topic) = world().await;
         assert!(!is_required(&recent, &topic).await);
         put(&metadata, &topic, true, Expect::Any).await;
-        assert!(!is_required(&recent, &topic).await, "nobody has told");
+        assert!(!is_required(&recent, &topic).await, "the cache has not been notified yet");
         recent.changes().note();
         assert!(is_required(&recent, &topic).await);
     }
 
     #[tokio::test]
-    async fn what_this_broker_writes_holds_at_once() {
+    async fn changes_by_this_broker_apply_immediately() {
         let (_, store, recent, topic) = world().await;
         assert!(!is_required(&recent, &topic).await);
         let change = |policies: &mut Policies| {
@@ -227,7 +230,7 @@ mod tests {
         assert!(is_required(&recent, &topic).await);
     }
 
-    /// The record as Pulsar's broker writes it.
+    /// The record in this test has the format that Pulsar's broker writes.
     #[tokio::test]
     async fn the_bookies_of_a_namespace_are_read_from_pulsars_record_and_changed_in_it() {
         let metadata: SharedMetadata = Arc::new(MemoryStore::new());

@@ -1,4 +1,4 @@
-//! Tells the topics in memory of changed policies, also of those that other brokers have changed.
+//! Applies policy changes to the loaded topics, including changes made through other brokers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,24 +18,25 @@ use super::records::PolicyChanges;
 use super::registry::TopicRegistry;
 use super::topic_policies::{TOPIC_POLICIES, topic_policies_key};
 
-/// After a failed read. Until then topics keep the policies that they have.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// Delay before a failed read of policies is retried. Topics keep their current policies in the meantime.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Changes that wait until their topics are told. Beyond this all topics are told once.
-const UNTOLD_MAX: usize = 64;
+/// Maximum number of queued policy changes. Beyond it, the queue is replaced by a single update of all
+/// topics.
+const QUEUED_CHANGES_MAX: usize = 64;
 
-/// Which topics are concerned.
-enum Concerned {
-    /// Those whose policies lie at this key or below: a namespace's, or one topic's.
+/// The topics that a policy change affects.
+enum AffectedTopics {
+    /// The topics that use the policies stored at this key, which belongs to a namespace or to one topic.
     Key(String),
     All,
 }
 
-impl Concerned {
+impl AffectedTopics {
     fn includes(&self, topic: &TopicName) -> bool {
         match self {
-            Concerned::All => true,
-            Concerned::Key(key) => {
+            AffectedTopics::All => true,
+            AffectedTopics::Key(key) => {
                 *key == layout::namespace(topic.namespace())
                     || *key == layout::local_policies(topic.namespace())
                     || *key == topic_policies_key(topic)
@@ -44,14 +45,16 @@ impl Concerned {
     }
 }
 
-/// Settings of brokers and resource groups concern all topics.
-fn concerned_by(key: String) -> Concerned {
+/// Returns the topics that a change of this key affects. Broker settings and resource groups affect all
+/// topics.
+fn affected_by(key: String) -> AffectedTopics {
     let is_of_all = key == layout::DYNAMIC_CONFIGURATION || key.starts_with(layout::RESOURCE_GROUPS);
-    if is_of_all { Concerned::All } else { Concerned::Key(key) }
+    if is_of_all { AffectedTopics::All } else { AffectedTopics::Key(key) }
 }
 
-/// Runs until the store ends; follows from this call on. A topic that is opened meanwhile reads its policies after its
-/// name is in `topics`, so it misses no change.
+/// Watches policies and applies changes to the loaded topics, from this call until the metadata store shuts
+/// down. A topic that is being loaded rereads its policies after it is added to `topics`, so it misses no
+/// change.
 pub fn follow_policies(
     metadata: SharedMetadata,
     topics: Arc<TopicRegistry>,
@@ -76,7 +79,7 @@ pub(super) fn follow_with(
     let of_brokers = metadata.watch(layout::DYNAMIC_CONFIGURATION);
     let of_groups = metadata.watch(layout::RESOURCE_GROUPS);
     let of_deletions = metadata.watch(MARKS);
-    // What was read before may have changed before the watches began.
+    // Cached policies may have changed before the watches started.
     on_change();
     run(
         [of_namespaces, of_bookies, of_topics, of_brokers, of_groups, of_deletions],
@@ -96,9 +99,10 @@ async fn run(
 ) {
     let [mut of_namespaces, mut of_bookies, mut of_topics, mut of_brokers, mut of_groups, mut of_deletions] =
         watches;
-    let mut untold = VecDeque::new();
-    // Runs beside the watches: a change must clear the cache at once, however long it takes to tell the topics of earlier ones.
-    let mut telling = Fuse::terminated();
+    let mut queued = VecDeque::new();
+    // Topics are updated concurrently with the watches, because a change must clear the cache immediately,
+    // however long earlier updates take.
+    let mut updating = Fuse::terminated();
     loop {
         let event = tokio::select! {
             event = of_namespaces.next() => event,
@@ -107,50 +111,53 @@ async fn run(
             event = of_brokers.next() => event,
             event = of_groups.next() => event,
             Some(_) = of_deletions.next() => {
-                // Caches must forget a deleted topic, because the next one of that name has another id. No policy has changed.
+                // Caches must drop a deleted topic, because the next topic of that name has another id. No
+                // policy has changed, so no topic is updated.
                 on_change();
                 continue;
             }
-            () = &mut telling => {
-                let next = untold.pop_front();
-                telling = next.map_or_else(Fuse::terminated, |next| tell_all(next, &topics, &*source, &clock).boxed().fuse());
+            () = &mut updating => {
+                let next = queued.pop_front();
+                updating = next.map_or_else(Fuse::terminated, |next| update_topics(next, &topics, &*source, &clock).boxed().fuse());
                 continue;
             }
         };
-        let concerned = match event {
+        let affected = match event {
             None => return,
-            Some(WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key }) => concerned_by(key),
-            Some(WatchEvent::Resync) => Concerned::All,
+            Some(WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key }) => affected_by(key),
+            Some(WatchEvent::Resync) => AffectedTopics::All,
         };
-        // Before the topics are looked for: one that is not there yet reads them anew once it is.
+        // The cache is cleared before the loaded topics are listed, so a topic that is added later reads the
+        // new policies.
         on_change();
-        if telling.is_terminated() {
-            telling = tell_all(concerned, &topics, &*source, &clock).boxed().fuse();
-        } else if untold.len() < UNTOLD_MAX {
-            untold.push_back(concerned);
+        if updating.is_terminated() {
+            updating = update_topics(affected, &topics, &*source, &clock).boxed().fuse();
+        } else if queued.len() < QUEUED_CHANGES_MAX {
+            queued.push_back(affected);
         } else {
-            untold = VecDeque::from([Concerned::All]);
+            queued = VecDeque::from([AffectedTopics::All]);
         }
     }
 }
 
-/// Tells the topics in memory that are concerned, one after the other.
-async fn tell_all(
-    concerned: Concerned,
+/// Sends the current policies to each affected loaded topic, one at a time.
+async fn update_topics(
+    affected: AffectedTopics,
     topics: &TopicRegistry,
     source: &dyn PolicySource,
     clock: &SharedClock,
 ) {
     for handle in topics.loaded() {
         let Ok(name) = handle.name().parse::<TopicName>() else { continue };
-        if concerned.includes(&name) {
-            tell_policies(&handle, &name, source, clock).await;
+        if affected.includes(&name) {
+            refresh_policies(&handle, &name, source, clock).await;
         }
     }
 }
 
-/// Tries until it succeeds or the topic is gone. Policies that cannot be used are left to the next change.
-pub(crate) async fn tell_policies(
+/// Reads a topic's policies and sends them to the topic. Retries until it succeeds or the topic closes. If
+/// the policies are invalid, the topic keeps its current ones until the next change.
+pub(crate) async fn refresh_policies(
     handle: &Handle,
     name: &TopicName,
     source: &dyn PolicySource,
@@ -160,11 +167,11 @@ pub(crate) async fn tell_policies(
         match source.of(name).await {
             Ok(policies) => return handle.set_policies(policies),
             Err(error @ PolicyError::Unavailable(_)) => {
-                tracing::warn!(topic = %name, %error, "read changed policies");
-                clock.sleep(RETRY_AFTER).await;
+                tracing::warn!(topic = %name, %error, "could not read the topic's changed policies; retrying");
+                clock.sleep(RETRY_DELAY).await;
             }
             Err(error) => {
-                tracing::error!(topic = %name, %error, "read changed policies: the topic keeps those that it has");
+                tracing::error!(topic = %name, %error, "the topic's changed policies are invalid; the topic keeps its current policies");
                 return;
             }
         }
@@ -187,11 +194,11 @@ mod tests {
     use super::*;
     use crate::namespace::{AutoCreate, LoadTopic, NamespaceStore, Owner, Purpose, SingleBroker};
 
-    /// Topics without a task. What is dropped is a topic's end.
+    /// A loader of topics that have no task. Dropping a stored mailbox closes its topic.
     #[derive(Default)]
-    struct Idle(Mutex<Vec<Box<dyn Any + Send>>>);
+    struct IdleLoader(Mutex<Vec<Box<dyn Any + Send>>>);
 
-    impl LoadTopic for Idle {
+    impl LoadTopic for IdleLoader {
         fn load(&self, topic: TopicName, _: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
             let (handle, mailbox) = Handle::of_nobody(topic.as_str());
             self.0.lock().expect("no panic").push(Box::new(mailbox));
@@ -199,22 +206,22 @@ mod tests {
         }
     }
 
-    /// No policies can be read.
+    /// A policy source whose reads always fail.
     #[derive(Default)]
-    struct Lost {
+    struct UnavailableSource {
         reads: AtomicUsize,
     }
 
-    impl PolicySource for Lost {
+    impl PolicySource for UnavailableSource {
         fn of(&self, _: &TopicName) -> BoxFuture<'static, Result<TopicPolicies, PolicyError>> {
             self.reads.fetch_add(1, Ordering::Relaxed);
             ready(Err(PolicyError::Unavailable("lost in this test".into()))).boxed()
         }
     }
 
-    /// What was remembered of all namespaces held for as long as one topic could not be told: seconds, or for ever.
+    /// Regression test: the cache stayed stale for all namespaces while the update of one topic kept failing.
     #[tokio::test]
-    async fn a_change_counts_although_an_earlier_one_cannot_be_told() {
+    async fn a_change_clears_the_cache_while_an_earlier_update_is_stuck() {
         let metadata: SharedMetadata = Arc::new(MemoryStore::new());
         let topic: TopicName = "persistent://public/default/t".parse().expect("a name");
         let nowhere = Owner {
@@ -229,12 +236,12 @@ mod tests {
         put(layout::namespace(topic.namespace())).await;
         let topics = TopicRegistry::new(
             NamespaceStore::new(Arc::clone(&metadata)),
-            Arc::new(Idle::default()),
+            Arc::new(IdleLoader::default()),
             auto_create,
             Arc::new(SingleBroker(nowhere)),
         );
         topics.get_or_load(&topic, true).await.expect("a topic");
-        let lost = Arc::new(Lost::default());
+        let lost = Arc::new(UnavailableSource::default());
         let (source, clock) = (Arc::clone(&lost) as Arc<dyn PolicySource>, ManualClock::new());
         let changes = PolicyChanges::default();
         let following =
@@ -248,7 +255,7 @@ mod tests {
         for _ in 0..10_000 {
             tokio::task::yield_now().await;
         }
-        assert_ne!(changes.count(), before, "the second change is not heard of");
+        assert_ne!(changes.count(), before, "the second change was not counted");
         following.abort();
     }
 }

@@ -1,7 +1,7 @@
-//! Pulsar's wire codes for this module's errors.
+//! Maps this module's errors to Pulsar's error codes.
 //!
-//! These belong to Pulsar's crate, but they were released as inherent methods, and Rust allows those only in the crate that
-//! defines the type. Other protocols map errors in their own crates.
+//! The mapping belongs in the Pulsar crate, but it was released as inherent methods, and Rust allows those
+//! only in the crate that defines the type. Other protocols map errors in their own crates.
 
 use magnetar_proto::pulsar::api::ServerError;
 

@@ -1,4 +1,4 @@
-//! JSON records in the metadata store: typed reads and compare-and-set writes.
+//! Provides typed reads and compare-and-set writes of JSON records in the metadata store.
 
 use bytes::Bytes;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version};
@@ -10,8 +10,8 @@ use super::error::StoreError;
 use super::marks::Target;
 use super::written;
 
-/// A record is changed by people and by first use, never in a hot loop: losing the race this often in a row means
-/// that something is wrong.
+/// Maximum number of compare-and-set attempts for one update. Only operators and auto-creation change
+/// records, so this many consecutive conflicts indicate a fault.
 const UPDATE_ATTEMPTS: usize = 16;
 
 #[derive(Clone)]
@@ -20,25 +20,25 @@ pub(super) struct Records {
     pub(super) changes: PolicyChanges,
 }
 
-/// How often policies may have changed: by this broker, which notes it when it has written any, or by others, which the
-/// watch on the records notes. Clones count together.
+/// A counter of possible policy changes. This broker increments it after its own writes, and the metadata
+/// watch increments it for other brokers' writes. Clones share the counter.
 #[derive(Clone, Debug, Default)]
 pub struct PolicyChanges(watch::Sender<u64>);
 
 impl PolicyChanges {
-    /// What is read after this call is valid until the number changes.
+    /// Returns the current count. Policies that are read after this call stay valid until the count changes.
     pub fn count(&self) -> u64 {
         *self.0.borrow()
     }
 
-    /// Policies may have changed.
+    /// Records that policies may have changed, which invalidates cached policies.
     pub fn note(&self) {
         self.0.send_modify(|count| *count += 1);
     }
 
-    /// Resolves when the count is another one. Cancel-safe.
+    /// Resolves when the counter differs from `count`. Cancel-safe.
     pub async fn since(&self, count: u64) {
-        // Fails only when the sender is gone, which `self` keeps.
+        // Waiting cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|now| *now != count).await;
     }
 }
@@ -52,12 +52,12 @@ impl Records {
         Ok(self.metadata.get(key).await?.is_some())
     }
 
-    /// Names of the records directly below a key, sorted.
+    /// Returns the sorted names of the records directly below a key.
     pub(super) async fn names(&self, key: &str) -> Result<Vec<String>, StoreError> {
         Ok(self.metadata.children(key).await?)
     }
 
-    /// Writes a new record. `what` names it in errors.
+    /// Creates a record, or fails with `Exists`. `what` describes the record in errors.
     pub(super) async fn create<T: Serialize>(
         &self,
         key: &str,
@@ -70,8 +70,8 @@ impl Records {
         }
     }
 
-    /// Writes a new record if `parent` exists and is not being deleted. The operations `beside` are part of the transaction;
-    /// a check among them that fails means that the name is taken.
+    /// Creates a record if `parent` exists and is not being deleted. The operations in `beside` are part of
+    /// the same transaction, and a failed check among them is reported as `Exists`.
     pub(super) async fn create_in<T: Serialize>(
         &self,
         parent: &Target,
@@ -105,7 +105,7 @@ impl Records {
         Err(StoreError::Contended(what.to_owned()))
     }
 
-    /// Changes an existing record; `change` may run several times.
+    /// Updates an existing record with compare-and-set. `change` may run several times.
     pub(super) async fn update<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -115,7 +115,8 @@ impl Records {
         self.update_with(key, what, &[], change).await
     }
 
-    /// Does the same with more operations in the transaction. The result is `Contended` if one of those conflicts.
+    /// Works like [`Self::update`], with further operations in the same transaction. Fails with `Contended`
+    /// if one of those operations conflicts.
     pub(super) async fn update_with<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -126,7 +127,8 @@ impl Records {
         self.change(key, what, beside, || Err(StoreError::NotFound(what.to_owned())), change).await
     }
 
-    /// Changes a record that begins as its default where there is none; `change` may run several times.
+    /// Updates a record, starting from its default value if it does not exist. `change` may run several
+    /// times.
     pub(super) async fn upsert<T: Serialize + DeserializeOwned + Default>(
         &self,
         key: &str,
@@ -167,9 +169,10 @@ impl Records {
         }
     }
 
-    /// Applies operations on records, and notes a change of policies even if they fail: their outcome may be unknown.
+    /// Runs a transaction and increments the policy change counter. The counter is incremented on failure
+    /// too, because the transaction may have been applied.
     pub(super) async fn write(&self, ops: Vec<Op>) -> Result<(), MetadataError> {
-        let _noted = Noted(&self.changes);
+        let _guard = ChangeGuard(&self.changes);
         written::transact(&self.metadata, ops).await
     }
 
@@ -184,18 +187,19 @@ impl Records {
     }
 }
 
-/// Notes a change when it has been tried, also when the caller was cancelled.
-struct Noted<'a>(&'a PolicyChanges);
+/// A guard that increments the policy change counter when it is dropped, so that a cancelled write is counted
+/// too.
+struct ChangeGuard<'a>(&'a PolicyChanges);
 
-impl Drop for Noted<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         self.0.note();
     }
 }
 
-/// A put of a record's JSON.
+/// Returns an operation that stores `value` as JSON.
 pub(super) fn put<T: Serialize>(key: &str, value: &T, expect: Expect) -> Result<Op, StoreError> {
     let json = serde_json::to_vec(value)
-        .map_err(|error| StoreError::Invalid(format!("record {key} has no JSON form: {error}")))?;
+        .map_err(|error| StoreError::Invalid(format!("cannot serialize record {key} as JSON: {error}")))?;
     Ok(Op::Put { key: key.to_owned(), value: Bytes::from(json), expect, lease: None })
 }

@@ -1,5 +1,5 @@
-//! Removes records for a deletion. Each transaction includes the caller's fence, a check that the deletion is still under
-//! way. The result is `Contended` once that check fails.
+//! Removes metadata records during a deletion. Each transaction includes the caller's fence, which checks
+//! that the deletion is still in progress. Operations fail with `Contended` once that check fails.
 
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_common::layout;
@@ -10,11 +10,12 @@ use super::error::StoreError;
 use super::policies::Policies;
 use super::store::NamespaceStore;
 
-/// Records read and deleted at a time. A schema can take a megabyte.
-const PAGE: usize = 32;
+/// Number of records that are read and deleted per transaction. It is small because a schema can take a
+/// megabyte.
+const PAGE_SIZE: usize = 32;
 
 impl NamespaceStore {
-    /// Checks the fence alone, before a step that is not a metadata transaction.
+    /// Checks that the deletion is still in progress, before a step that is not a metadata transaction.
     pub(crate) async fn check(&self, fence: &Op) -> Result<(), StoreError> {
         check_removed(fence.key(), self.records.metadata.transact(vec![fence.clone()]).await.map(drop))
     }
@@ -32,7 +33,7 @@ impl NamespaceStore {
     pub(crate) async fn remove_below(&self, parent: &str, fence: &Op) -> Result<(), StoreError> {
         let prefix = format!("{parent}/");
         loop {
-            let page = self.records.metadata.scan(&prefix, None, PAGE).await?;
+            let page = self.records.metadata.scan(&prefix, None, PAGE_SIZE).await?;
             if page.is_empty() {
                 return Ok(());
             }
@@ -69,7 +70,8 @@ impl NamespaceStore {
     }
 }
 
-/// A record that is missing was deleted by another broker that works on the same deletion.
+/// Converts the outcome of a removal. A missing record counts as success, because another broker that works
+/// on the same deletion has removed it.
 fn check_removed(key: &str, outcome: Result<(), MetadataError>) -> Result<(), StoreError> {
     match outcome {
         Ok(()) | Err(MetadataError::NotFound { .. }) => Ok(()),

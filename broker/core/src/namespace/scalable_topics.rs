@@ -1,5 +1,5 @@
-//! The records of scalable topics. One has the place of the regular topic of its name: there is never both, but for the
-//! partitions that a migration has made segments of.
+//! Reads and writes the records of scalable topics. A scalable topic and a regular topic never share a name,
+//! except that a migrated topic's partitions remain as segments.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use super::records::put;
 use super::store::NamespaceStore;
 use crate::scalable::Record;
 
-/// Records read at a time. Most have a few hundred bytes, some hundreds of KiB.
-const PAGE: usize = 20;
+/// Number of records per read. Most records have a few hundred bytes, but some have hundreds of KiB.
+const PAGE_SIZE: usize = 20;
 
-fn called(topic: &TopicName) -> String {
+fn describe(topic: &TopicName) -> String {
     format!("scalable topic {}", topic.scalable())
 }
 
@@ -24,7 +24,7 @@ fn decoded(key: String, value: &Value) -> Result<Record, StoreError> {
     Record::decode(&value.bytes).map_err(|reason| StoreError::Corrupt { key, reason })
 }
 
-/// The topic whose record has this key.
+/// Returns the scalable topic whose record has this metadata key.
 pub(crate) fn scalable_topic_of(key: &str) -> Option<TopicName> {
     let (namespace, local) =
         key.strip_prefix(layout::SCALABLE_TOPICS)?.strip_prefix('/')?.rsplit_once('/')?;
@@ -32,7 +32,8 @@ pub(crate) fn scalable_topic_of(key: &str) -> Option<TopicName> {
 }
 
 impl NamespaceStore {
-    /// Of the scalable topic that a name is of, also while it is being deleted.
+    /// Returns the record and version of the scalable topic that `topic` names or is a segment of, even while
+    /// that topic is being deleted.
     pub async fn scalable(&self, topic: &TopicName) -> Result<Option<(Record, Version)>, StoreError> {
         if topic.domain() != Domain::Persistent {
             return Ok(None);
@@ -42,12 +43,12 @@ impl NamespaceStore {
         Ok(Some((decoded(key, &found)?, found.version)))
     }
 
-    /// The same if clients may use it.
+    /// Returns a scalable topic's record, unless the topic is missing or being deleted.
     pub async fn scalable_in_use(&self, topic: &TopicName) -> Result<Option<Record>, StoreError> {
         Ok(self.scalable(topic).await?.map(|(record, _)| record).filter(|record| !record.deleted))
     }
 
-    /// Those of a namespace, sorted.
+    /// Returns the sorted names of a namespace's scalable topics.
     pub async fn scalable_topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let parent = layout::scalable_topics(namespace);
         let names = self.records.names(&parent).await?;
@@ -57,7 +58,8 @@ impl NamespaceStore {
         Ok(topics)
     }
 
-    /// What `of` makes of each record of a namespace, or (`None`) of all. One that cannot be understood is left out and logged.
+    /// Applies `of` to each scalable topic's record in a namespace, or in all namespaces for `None`, and
+    /// collects the `Some` results. Records that cannot be decoded are logged and skipped.
     pub(crate) async fn scan_scalable<T>(
         &self,
         namespace: Option<&NamespaceName>,
@@ -67,19 +69,21 @@ impl NamespaceStore {
             format!("{}/", namespace.map_or(layout::SCALABLE_TOPICS.into(), layout::scalable_topics));
         let (mut found, mut after) = (BTreeMap::new(), None::<String>);
         loop {
-            let page = self.records.metadata.scan(&prefix, after.as_deref(), PAGE).await?;
+            let page = self.records.metadata.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
             let Some((last, _)) = page.last() else { return Ok(found) };
             after = Some(last.clone());
             for (key, value) in page {
                 match (scalable_topic_of(&key), decoded(key, &value)) {
                     (topic, Ok(record)) => found.extend(topic.zip(of(&record))),
-                    (_, Err(error)) => tracing::warn!(%error, "pass over a scalable topic"),
+                    (_, Err(error)) => {
+                        tracing::warn!(%error, "could not decode the record of a scalable topic; skipping the topic")
+                    }
                 }
             }
         }
     }
 
-    /// Those of a namespace that have all these properties, sorted.
+    /// Returns the sorted names of a namespace's scalable topics that have all of these properties.
     pub async fn scalable_topics_with(
         &self,
         namespace: &NamespaceName,
@@ -94,7 +98,8 @@ impl NamespaceStore {
         Ok(self.scan_scalable(Some(namespace), has_all).await?.into_keys().collect())
     }
 
-    /// Writes the first record. That of a migration takes the place of the partitioned topic's in the same step.
+    /// Creates a scalable topic's record. For a migration, the same transaction deletes the partitioned
+    /// topic's record.
     pub(crate) async fn create_scalable(&self, topic: &TopicName, record: &Record) -> Result<(), StoreError> {
         record.check_size().map_err(StoreError::Invalid)?;
         let (namespace, regular, metadata) = (topic.namespace(), topic.whole(), &self.records.metadata);
@@ -129,7 +134,7 @@ impl NamespaceStore {
         match metadata.transact(ops).await {
             Ok(_) => Ok(()),
             Err(MetadataError::Conflict { key: failed }) => Err(match failed {
-                _ if failed == key => StoreError::Exists(called(topic)),
+                _ if failed == key => StoreError::Exists(describe(topic)),
                 _ if failed == parent => StoreError::Contended(format!("namespace {namespace}")),
                 _ => match Target::of_mark_key(&failed) {
                     Some(deleted) => deleted.being_deleted(),
@@ -140,7 +145,8 @@ impl NamespaceStore {
         }
     }
 
-    /// Writes the record unless somebody else has written it since it had this version.
+    /// Replaces a scalable topic's record if it still has this version, and returns the new version. Fails
+    /// with `Contended` otherwise.
     pub async fn replace_scalable(
         &self,
         topic: &TopicName,
@@ -166,14 +172,15 @@ impl NamespaceStore {
             .map_err(|error| contended(topic, error))
     }
 
-    /// `Invalid` if a regular topic of this name cannot be created or deleted by itself.
+    /// Fails with `Invalid` if the name belongs to a scalable topic, so that it cannot be created or deleted
+    /// as a regular topic.
     pub(crate) async fn check_regular(&self, topic: &TopicName) -> Result<(), StoreError> {
         let is_taken = topic.domain() == Domain::Persistent
             && (topic.form() != Form::Regular || self.records.exists(&layout::scalable_topic(topic)).await?);
         match is_taken {
             true => Err(StoreError::Invalid(format!(
                 "{topic} belongs to the {}; use Pulsar's V5 client and `admin scalable-topics`, or another name",
-                called(topic)
+                describe(topic)
             ))),
             false => Ok(()),
         }
@@ -182,7 +189,7 @@ impl NamespaceStore {
 
 fn contended(topic: &TopicName, error: MetadataError) -> StoreError {
     match error {
-        MetadataError::Conflict { .. } => StoreError::Contended(called(topic)),
+        MetadataError::Conflict { .. } => StoreError::Contended(describe(topic)),
         other => other.into(),
     }
 }

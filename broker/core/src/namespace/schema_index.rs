@@ -1,7 +1,9 @@
-//! An index of each topic's schema versions, so that a request does not read and compare all of them. No IO.
+//! Indexes each topic's schema versions, so that a request does not read and compare all of them. This module
+//! does no IO.
 //!
-//! Versions are only appended, or removed together with all earlier ones. An index is therefore current up to its last record as
-//! long as that record is unchanged, and the registry reads only that record and those behind it.
+//! Versions are only appended, or removed together with all earlier ones. An index is therefore valid up to
+//! its last record as long as that record is unchanged, and the registry reads only that record and later
+//! ones.
 
 use std::collections::HashMap;
 
@@ -10,29 +12,31 @@ use magnetar_common::metadata::Version;
 /// Maximum number of fingerprints in all indexes, at about 30 bytes each. All indexes are dropped when it is reached.
 const WEIGHT_MAX: usize = 1 << 18;
 
-/// An index counts as this many fingerprints in addition to those that it holds, and one more for each 32 bytes of its key.
+/// The fixed weight of an index, in fingerprints. An index also weighs one for each fingerprint that it holds
+/// and for each 32 bytes of its key.
 const INDEX_WEIGHT: usize = 8;
 
-/// Identifies one write of a record. A topic that is deleted and created again has other revisions.
+/// The identity of one write of a schema record. A topic that is deleted and recreated has different
+/// revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Anchor {
     pub(super) version: u64,
     pub(super) revision: Version,
 }
 
-/// The facts that an index keeps about one record.
+/// The data that an index keeps about one schema record.
 pub(super) struct Summary {
     pub(super) anchor: Anchor,
     pub(super) is_deletion: bool,
-    /// The schema is not that of plain bytes.
+    /// Whether the schema is anything other than the raw bytes schema.
     pub(super) is_typed: bool,
     pub(super) fingerprints: [Option<u64>; 2],
 }
 
-/// The result of a lookup. Versions before the last deletion do not count.
+/// The result of an index lookup. Versions before the last schema deletion are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Versions {
-    /// The number of the next record.
+    /// The version number of the next schema record.
     pub(super) next: u64,
     pub(super) latest: Option<u64>,
     pub(super) latest_typed: Option<u64>,
@@ -63,7 +67,7 @@ impl Indexes {
         self.by_topic.remove(topic);
     }
 
-    /// Adds the record that follows the topic's anchor.
+    /// Adds the schema record that follows the last indexed record of the topic.
     pub(super) fn push(&mut self, topic: &str, record: &Summary) {
         if self.weight >= WEIGHT_MAX {
             self.by_topic.retain(|key, _| key == topic);

@@ -1,8 +1,9 @@
-//! The schemas of topics, by version.
+//! Stores the versioned schemas of topics.
 //!
-//! Below `/magnetar/schemas/<tenant>/<namespace>/<topic>/<version>` lies one record a version; all partitions of a
-//! topic share them. Versions start at 0 and have no gaps. A deletion takes a version too: stored messages name the
-//! versions before it, which must never be another schema's.
+//! Each version is one record at `/magnetar/schemas/<tenant>/<namespace>/<topic>/<version>`, and all
+//! partitions of a topic share the records. Versions start at 0 and have no gaps. A deletion also consumes a
+//! version, because stored messages refer to earlier versions, whose numbers must never be reused for another
+//! schema.
 
 use std::hash::RandomState;
 use std::sync::Arc;
@@ -22,48 +23,50 @@ use super::schema_index::{Anchor, Indexes, Summary, Versions};
 use super::store::NamespaceStore;
 use super::topic_count::{is_missing, persistent_name};
 
-/// Not below `/schemas`: Pulsar keeps references to ledgers there, and would misread these records.
+/// The parent key of all schema records. It is not `/schemas`, because Pulsar stores ledger references there
+/// and would misread these records.
 pub(crate) const SCHEMAS: &str = "/magnetar/schemas";
 
-/// Versions of one topic that are kept; more mean that a client makes up schemas without end.
+/// Maximum number of schema versions per topic. It stops a client that keeps generating new schemas.
 const VERSIONS_MAX: usize = 10_000;
 
-/// Lost races in a row before giving up.
+/// Maximum number of compare-and-set attempts to append a version.
 const ADD_ATTEMPTS: usize = 16;
 
-/// Records that are read at a time for an index.
-const PAGE: usize = 64;
+/// Number of records per read while an index is updated.
+const PAGE_SIZE: usize = 64;
 
 /// Maximum number of reads to bring an index up to date: enough to build the largest one twice.
-const READS_MAX: usize = 2 * VERSIONS_MAX.div_ceil(PAGE - 1);
+const READS_MAX: usize = 2 * VERSIONS_MAX.div_ceil(PAGE_SIZE - 1);
 
-/// A stored version.
+/// One stored version of a topic's schema.
 #[derive(Clone, PartialEq, Message)]
 pub struct SchemaRecord {
     #[prost(message, required, tag = "1")]
     pub schema: api::Schema,
-    /// When it was added, in ms since 1970.
+    /// The time at which the version was added, in ms since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub timestamp_ms: u64,
-    /// No schema but a deletion: it and the versions before it can only be asked for by their numbers.
+    /// Whether this record is a deletion marker instead of a schema. Earlier versions can then be fetched
+    /// only by their numbers.
     #[prost(bool, tag = "3")]
     deleted: bool,
 }
 
-type Numbered = (u64, SchemaRecord);
+type VersionedSchema = (u64, SchemaRecord);
 
-/// A schema's version as clients see it: 8 bytes, big-endian.
+/// Encodes a schema version for clients, as 8 big-endian bytes.
 pub fn version_bytes(version: u64) -> Bytes {
     Bytes::copy_from_slice(&version.to_be_bytes())
 }
 
-/// Cheap to clone.
+/// The registry of all topics' schemas. Cheap to clone.
 #[derive(Clone)]
 pub struct SchemaRegistry {
     metadata: SharedMetadata,
     clock: SharedClock,
     indexes: Arc<Mutex<Indexes>>,
-    /// The random key keeps clients from constructing schemas whose fingerprints collide.
+    /// The hasher for schema fingerprints. Its random key prevents clients from constructing collisions.
     hasher: RandomState,
     /// The store whose topic limits apply to schemas that have no topic.
     limits: Option<NamespaceStore>,
@@ -74,13 +77,14 @@ impl SchemaRegistry {
         SchemaRegistry { metadata, clock, indexes: Arc::default(), hasher: RandomState::new(), limits: None }
     }
 
-    /// Counts the schemas of a name that has no persistent topic as one topic of their namespace.
+    /// Enables topic limits: schemas under a name that has no persistent topic then count as one topic of
+    /// their namespace.
     pub(crate) fn with_limits(self, store: NamespaceStore) -> Self {
         SchemaRegistry { limits: Some(store), ..self }
     }
 
-    /// Every version since the last deletion, oldest first.
-    pub async fn all(&self, topic: &TopicName) -> Result<Vec<Numbered>, StoreError> {
+    /// Returns every schema version since the last deletion, oldest first.
+    pub async fn all(&self, topic: &TopicName) -> Result<Vec<VersionedSchema>, StoreError> {
         let prefix = format!("{}/", parent(topic));
         let records = self.metadata.scan(&prefix, None, VERSIONS_MAX).await?.into_iter();
         let mut all: Vec<_> =
@@ -92,13 +96,13 @@ impl SchemaRegistry {
         Ok(all)
     }
 
-    /// The newest schema; one of plain bytes only if there is no other.
-    pub async fn latest(&self, topic: &TopicName) -> Result<Option<Numbered>, StoreError> {
+    /// Returns the topic's newest schema. A raw bytes schema is returned only if the topic has no other.
+    pub async fn latest(&self, topic: &TopicName) -> Result<Option<VersionedSchema>, StoreError> {
         let view = self.view(topic, None).await?;
         self.record(topic, &view, view.versions.latest_typed.or(view.versions.latest)).await
     }
 
-    /// Returns the version that means the same as this schema, among those since the last deletion.
+    /// Returns the version that is equivalent to this schema, among the versions since the last deletion.
     pub async fn find(&self, topic: &TopicName, schema: &api::Schema) -> Result<Option<u64>, StoreError> {
         let view = self.view(topic, Some(schema)).await?;
         self.confirm(topic, &view, schema).await
@@ -112,8 +116,9 @@ impl SchemaRegistry {
         }
     }
 
-    /// The version of this schema: the one that means the same, or a new one if it is valid and the strategy allows. It is
-    /// stored only if no other version was added since the check.
+    /// Returns the version of an equivalent schema, or adds a new version if the schema is valid and
+    /// compatible under `strategy`. A new version is stored only if no other was added since the
+    /// compatibility check.
     pub async fn add(
         &self,
         topic: &TopicName,
@@ -128,7 +133,7 @@ impl SchemaRegistry {
             check_new(strategy, &self.compared(topic, &view, strategy).await?, schema)?;
             let next = view.versions.next;
             if let Some(store) = self.limits.as_ref().filter(|_| next == 0) {
-                store.check_room_for_name(topic).await?;
+                store.check_topic_limit_for_name(topic).await?;
             }
             let record =
                 SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };
@@ -139,11 +144,11 @@ impl SchemaRegistry {
         Err(contended(topic))
     }
 
-    /// `false` if this version was taken meanwhile.
+    /// Stores a record as version `next`. Returns `false` if another writer has taken that version.
     async fn append(&self, topic: &TopicName, next: u64, record: SchemaRecord) -> Result<bool, StoreError> {
         if usize::try_from(next).is_ok_and(|next| next >= VERSIONS_MAX) {
             return Err(StoreError::Invalid(format!(
-                "topic {topic} has had {VERSIONS_MAX} schema versions; a new topic begins anew"
+                "topic {topic} has reached the limit of {VERSIONS_MAX} schema versions; use a new topic"
             )));
         }
         let value = Bytes::from(record.encode_to_vec());
@@ -154,7 +159,7 @@ impl SchemaRegistry {
         }
     }
 
-    /// Whether the schema may be added, without adding it.
+    /// Checks whether the schema could be added, without adding it.
     pub async fn check(
         &self,
         topic: &TopicName,
@@ -168,7 +173,8 @@ impl SchemaRegistry {
         }
     }
 
-    /// Whether a consumer may bring this schema. On a topic without any, it becomes the first one if `add` allows.
+    /// Checks whether a consumer may subscribe with this schema. If the topic has no schema and `add` is
+    /// true, the schema is registered as its first.
     pub async fn check_consumer(
         &self,
         topic: &TopicName,
@@ -187,8 +193,8 @@ impl SchemaRegistry {
         Ok(schemas::check_consumer(strategy, &numbered(&known), schema)?)
     }
 
-    /// Leaves the topic without a schema, and answers the version that says so. What is stored can still be read by the
-    /// versions before it, unless they are wanted gone.
+    /// Deletes the topic's schema by appending a deletion marker, and returns the marker's version. Earlier
+    /// versions stay available for stored messages unless `with_versions` is true.
     pub async fn delete(&self, topic: &TopicName, with_versions: bool) -> Result<u64, StoreError> {
         for _ in 0..ADD_ATTEMPTS {
             let next = self.view(topic, None).await?.versions.next;
@@ -210,13 +216,15 @@ impl SchemaRegistry {
         Ok(!self.metadata.scan(&format!("{}/", parent(topic)), None, 1).await?.is_empty())
     }
 
-    /// Removes the record of a deletion unless a persistent topic has this name, so that the name stops counting as a topic.
+    /// Removes a deletion marker unless a persistent topic has this name, so that the name stops counting
+    /// against the topic limit.
     async fn release_name(&self, topic: &TopicName, deletion: u64) -> Result<(), StoreError> {
         let Some(store) = &self.limits else { return Ok(()) };
         if store.has_persistent_topic(topic).await? {
             return Ok(());
         }
-        // Stored messages name their versions, so a topic that is created meanwhile must keep the numbering.
+        // Stored messages refer to schema versions, so the marker must stay if a topic is created in the
+        // meantime.
         let mut ops = Vec::from(is_missing(&persistent_name(topic)));
         ops.push(Op::Delete { key: key(topic, deletion), expect: Expect::Any });
         match self.metadata.transact(ops).await {
@@ -225,12 +233,12 @@ impl SchemaRegistry {
         }
     }
 
-    /// For a deleted topic: no stored message names a version any more.
+    /// Removes all schema versions of a deleted topic, whose messages cannot refer to them any more.
     pub async fn forget(&self, topic: &TopicName) -> Result<(), StoreError> {
         self.remove(topic, u64::MAX).await
     }
 
-    /// Removes the records of all versions before this one.
+    /// Removes the records of all versions before `end`.
     async fn remove(&self, topic: &TopicName, end: u64) -> Result<(), StoreError> {
         let (prefix, end) = (format!("{}/", parent(topic)), key(topic, end));
         let records = self.metadata.scan(&prefix, None, VERSIONS_MAX).await?.into_iter();
@@ -244,11 +252,11 @@ impl SchemaRegistry {
     }
 }
 
-/// A topic's versions at one moment during a request.
+/// A snapshot of a topic's schema versions during one request.
 struct View {
     versions: Versions,
     /// The last record, which every request reads.
-    last: Option<Numbered>,
+    last: Option<VersionedSchema>,
 }
 
 impl SchemaRegistry {
@@ -261,8 +269,8 @@ impl SchemaRegistry {
             let anchor = self.indexes.lock().anchor(&prefix);
             let after =
                 anchor.and_then(|anchor| anchor.version.checked_sub(1)).map(|version| key(topic, version));
-            let page = self.metadata.scan(&prefix, after.as_deref(), PAGE).await?;
-            let is_last_page = page.len() < PAGE;
+            let page = self.metadata.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
+            let is_last_page = page.len() < PAGE_SIZE;
             let mut is_anchor_intact = anchor.is_none();
             let mut added = Vec::new();
             let mut last = None;
@@ -302,13 +310,14 @@ impl SchemaRegistry {
         }
     }
 
-    /// Reads a version that the view names. The result is `Contended` if that version has been removed since.
+    /// Reads a version that the view refers to. Fails with `Contended` if that version has since been
+    /// removed.
     async fn record(
         &self,
         topic: &TopicName,
         view: &View,
         version: Option<u64>,
-    ) -> Result<Option<Numbered>, StoreError> {
+    ) -> Result<Option<VersionedSchema>, StoreError> {
         let Some(version) = version else { return Ok(None) };
         if let Some(last) = view.last.as_ref().filter(|(last, _)| *last == version) {
             return Ok(Some(last.clone()));
@@ -320,7 +329,7 @@ impl SchemaRegistry {
         Ok(Some((version, record)))
     }
 
-    /// Returns the view's candidate if its stored schema means the same as this one.
+    /// Returns the view's candidate version if its stored schema is equivalent to `schema`.
     async fn confirm(
         &self,
         topic: &TopicName,
@@ -336,7 +345,7 @@ impl SchemaRegistry {
         topic: &TopicName,
         view: &View,
         strategy: Strategy,
-    ) -> Result<Vec<Numbered>, StoreError> {
+    ) -> Result<Vec<VersionedSchema>, StoreError> {
         if strategy.is_transitive() {
             return self.all(topic).await;
         }
@@ -348,17 +357,17 @@ fn contended(topic: &TopicName) -> StoreError {
     StoreError::Contended(format!("the schema of topic {topic}"))
 }
 
-/// The version that means the same.
-pub fn version_of(known: &[Numbered], schema: &api::Schema) -> Option<u64> {
+/// Returns the version among `known` that is equivalent to `schema`.
+pub fn version_of(known: &[VersionedSchema], schema: &api::Schema) -> Option<u64> {
     schemas::version_of(known.iter().map(|(version, record)| (*version, &record.schema)), schema)
 }
 
-fn check_new(strategy: Strategy, known: &[Numbered], schema: &api::Schema) -> Result<(), StoreError> {
+fn check_new(strategy: Strategy, known: &[VersionedSchema], schema: &api::Schema) -> Result<(), StoreError> {
     schemas::validate(schema)?;
     Ok(schemas::check(strategy, &numbered(known), schema)?)
 }
 
-fn numbered(known: &[Numbered]) -> Vec<(u64, &api::Schema)> {
+fn numbered(known: &[VersionedSchema]) -> Vec<(u64, &api::Schema)> {
     known.iter().map(|(version, record)| (*version, &record.schema)).collect()
 }
 
@@ -367,16 +376,19 @@ pub(crate) fn parent(topic: &TopicName) -> String {
     format!("{SCHEMAS}/{}/{}", base.namespace(), encode(base.local()))
 }
 
-/// Padded, so that key order is version order.
+/// Returns the metadata key of a schema version. The number is zero-padded so that keys sort in version
+/// order.
 fn key(topic: &TopicName, version: u64) -> String {
     format!("{}/{version:020}", parent(topic))
 }
 
-fn decode(key: String, bytes: Bytes) -> Result<Numbered, StoreError> {
+fn decode(key: String, bytes: Bytes) -> Result<VersionedSchema, StoreError> {
     let version = key.rsplit('/').next().and_then(|text| text.parse().ok());
     match (version, SchemaRecord::decode(bytes)) {
         (Some(version), Ok(record)) => Ok((version, record)),
-        (None, _) => Err(StoreError::Corrupt { key, reason: "its name is no version".into() }),
+        (None, _) => {
+            Err(StoreError::Corrupt { key, reason: "the key does not end in a version number".into() })
+        }
         (_, Err(error)) => Err(StoreError::Corrupt { key, reason: error.to_string() }),
     }
 }

@@ -1,4 +1,5 @@
-//! Records that operators write about the cluster, under Pulsar's keys: racks, resource groups, quotas.
+//! Reads and writes cluster-wide operator records, such as racks, resource groups and quotas, under Pulsar's
+//! keys.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,12 +12,13 @@ impl NamespaceStore {
         self.records.get(key).await
     }
 
-    /// Names of the records directly below a key, sorted.
+    /// Returns the sorted names of the records directly below a key.
     pub async fn settings(&self, parent: &str) -> Result<Vec<String>, StoreError> {
         self.records.names(parent).await
     }
 
-    /// Changes a record, which begins as its default; `change` may run several times. `what` names it in errors.
+    /// Updates a record, starting from its default value if it does not exist. `change` may run several
+    /// times. `what` describes the record in errors.
     pub async fn change_setting<T: Serialize + DeserializeOwned + Default>(
         &self,
         key: &str,
@@ -26,7 +28,7 @@ impl NamespaceStore {
         self.records.upsert(key, what, change).await
     }
 
-    /// `NotFound` if there is none.
+    /// Deletes a record. Fails with `NotFound` if it does not exist.
     pub async fn delete_setting(&self, key: &str, what: &str) -> Result<(), StoreError> {
         self.records.delete(key, what).await
     }

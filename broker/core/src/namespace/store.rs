@@ -1,4 +1,4 @@
-//! Clusters, tenants and namespaces.
+//! Reads and writes the records of clusters, tenants and namespaces.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,31 +14,33 @@ use super::marks::Target;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
 
-/// What was read after so many changes.
-type Remembered<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
+/// A cached value, with the policy change count at which it was read.
+type Cached<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
 
-/// Reads and changes the records; every change is durable and visible to all before it returns. Cheap to clone.
+/// The interface to the metadata records of clusters, tenants, namespaces and topics. Every change is durable
+/// and visible to all brokers before it returns. Cheap to clone.
 #[derive(Clone)]
 pub struct NamespaceStore {
     pub(super) records: Records,
-    pub(super) settings: Remembered<BrokerSettings>,
-    pub(super) group_names: Remembered<[String]>,
+    pub(super) settings: Cached<BrokerSettings>,
+    pub(super) group_names: Cached<[String]>,
     pub(super) started_with: Arc<BTreeMap<String, String>>,
     cluster: Option<Arc<str>>,
 }
 
-/// The record of a namespace's bundles is written once, by the first who looks a topic up.
+/// Maximum number of attempts to delete a namespace's records. A conflict is rare, because the bundle record
+/// is created only once, by the first lookup.
 const DELETE_ATTEMPTS: usize = 8;
 
-fn cluster_called(name: &str) -> String {
+fn describe_cluster(name: &str) -> String {
     format!("cluster {name}")
 }
 
-fn tenant_called(name: &str) -> String {
+fn describe_tenant(name: &str) -> String {
     format!("tenant {name}")
 }
 
-fn namespace_called(name: &NamespaceName) -> String {
+fn describe_namespace(name: &NamespaceName) -> String {
     format!("namespace {name}")
 }
 
@@ -47,17 +49,18 @@ fn check(name: &str, what: &'static str) -> Result<(), StoreError> {
 }
 
 impl NamespaceStore {
-    /// Of this cluster: some policies have a value for each.
+    /// Sets the name of this broker's cluster, which selects the value of per-cluster policies.
     pub fn of_cluster(self, name: &str) -> Self {
         NamespaceStore { cluster: Some(name.into()), ..self }
     }
 
-    /// Settings that the broker was started with, under the names of [`super::BrokerSettings`].
+    /// Sets the broker's startup settings, under the names of [`super::BrokerSettings`]. Dynamic settings
+    /// override them.
     pub fn with_settings(self, started_with: BTreeMap<String, String>) -> Self {
         NamespaceStore { started_with: Arc::new(started_with), ..self }
     }
 
-    /// The name of the cluster whose records these are.
+    /// Returns the name of this broker's cluster.
     pub fn own_cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
     }
@@ -73,12 +76,12 @@ impl NamespaceStore {
         }
     }
 
-    /// Counts what this store and its clones write.
+    /// Returns the policy change counter, which every write through this store or its clones increments.
     pub fn policy_changes(&self) -> &PolicyChanges {
         &self.records.changes
     }
 
-    /// Names of all clusters, sorted.
+    /// Returns the sorted names of all clusters.
     pub async fn clusters(&self) -> Result<Vec<String>, StoreError> {
         self.records.names(layout::CLUSTERS).await
     }
@@ -89,7 +92,7 @@ impl NamespaceStore {
 
     pub async fn create_cluster(&self, name: &str, data: &ClusterData) -> Result<(), StoreError> {
         check(name, "cluster name")?;
-        self.records.create(&layout::cluster(name), data, &cluster_called(name)).await
+        self.records.create(&layout::cluster(name), data, &describe_cluster(name)).await
     }
 
     pub async fn update_cluster(&self, name: &str, data: ClusterData) -> Result<(), StoreError> {
@@ -97,14 +100,14 @@ impl NamespaceStore {
             *record = data.clone();
             Ok(())
         };
-        self.records.update(&layout::cluster(name), &cluster_called(name), replace).await.map(drop)
+        self.records.update(&layout::cluster(name), &describe_cluster(name), replace).await.map(drop)
     }
 
     pub async fn delete_cluster(&self, name: &str) -> Result<(), StoreError> {
-        self.records.delete(&layout::cluster(name), &cluster_called(name)).await
+        self.records.delete(&layout::cluster(name), &describe_cluster(name)).await
     }
 
-    /// Names of all tenants, sorted.
+    /// Returns the sorted names of all tenants.
     pub async fn tenants(&self) -> Result<Vec<String>, StoreError> {
         self.records.names(layout::POLICIES).await
     }
@@ -113,11 +116,11 @@ impl NamespaceStore {
         self.records.get(&layout::tenant(name)).await
     }
 
-    /// Every allowed cluster must exist.
+    /// Creates a tenant. Every cluster in `allowed_clusters` must exist.
     pub async fn create_tenant(&self, name: &str, info: &TenantInfo) -> Result<(), StoreError> {
         check(name, "tenant name")?;
         self.check_clusters(&info.allowed_clusters).await?;
-        self.records.create(&layout::tenant(name), info, &tenant_called(name)).await
+        self.records.create(&layout::tenant(name), info, &describe_tenant(name)).await
     }
 
     pub async fn update_tenant(&self, name: &str, info: TenantInfo) -> Result<(), StoreError> {
@@ -126,32 +129,33 @@ impl NamespaceStore {
             *record = info.clone();
             Ok(())
         };
-        self.records.update(&layout::tenant(name), &tenant_called(name), replace).await.map(drop)
+        self.records.update(&layout::tenant(name), &describe_tenant(name), replace).await.map(drop)
     }
 
-    /// Deletes only the tenant's record. The result is `NotEmpty` while the tenant has namespaces.
+    /// Deletes only the tenant's record. Fails with `NotEmpty` while the tenant has namespaces.
     pub async fn delete_tenant(&self, name: &str) -> Result<(), StoreError> {
         self.check_empty(&Target::Tenant(name.to_owned())).await?;
-        self.records.delete(&layout::tenant(name), &tenant_called(name)).await
+        self.records.delete(&layout::tenant(name), &describe_tenant(name)).await
     }
 
-    /// Full names of a tenant's namespaces, sorted; `NotFound` without such a tenant.
+    /// Returns the sorted full names of a tenant's namespaces. Fails with `NotFound` if the tenant does not
+    /// exist.
     pub async fn namespaces(&self, tenant: &str) -> Result<Vec<NamespaceName>, StoreError> {
         if !self.records.exists(&layout::tenant(tenant)).await? {
-            return Err(StoreError::NotFound(tenant_called(tenant)));
+            return Err(StoreError::NotFound(describe_tenant(tenant)));
         }
         let names = self.records.names(&layout::tenant(tenant)).await?;
-        // What does not parse was not written by a broker and cannot be addressed by a client either.
+        // Invalid names are skipped: no broker wrote them, and no client can address them.
         Ok(names.iter().filter_map(|name| NamespaceName::new(tenant, name).ok()).collect())
     }
 
-    /// Those of all tenants.
+    /// Returns the namespaces of all tenants.
     pub async fn all_namespaces(&self) -> Result<Vec<NamespaceName>, StoreError> {
         let mut all = Vec::new();
         for tenant in self.tenants().await? {
             match self.namespaces(&tenant).await {
                 Ok(namespaces) => all.extend(namespaces),
-                // Deleted meanwhile.
+                // The tenant was deleted after it was listed.
                 Err(StoreError::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -163,7 +167,7 @@ impl NamespaceStore {
         self.records.get(&layout::namespace(name)).await
     }
 
-    /// Its tenant must exist.
+    /// Creates a namespace. Its tenant must exist and must be below its namespace limit.
     pub async fn create_namespace(
         &self,
         name: &NamespaceName,
@@ -173,26 +177,29 @@ impl NamespaceStore {
         if let Some(max) = self.ceilings(name.tenant(), None).await?.namespaces_per_tenant {
             let namespaces = self.namespaces(name.tenant()).await?;
             if namespaces.len() >= max as usize && !namespaces.contains(name) {
-                let reason =
-                    format!("{tenant} may have {max} namespaces; delete one, or have its limits raised");
+                let reason = format!(
+                    "{tenant} has reached its limit of {max} namespaces; delete one, or ask an \
+                         operator to raise the limit"
+                );
                 return Err(StoreError::Invalid(reason));
             }
         }
         self.records
-            .create_in(&tenant, &layout::namespace(name), policies, &namespace_called(name), &[])
+            .create_in(&tenant, &layout::namespace(name), policies, &describe_namespace(name), &[])
             .await
     }
 
-    /// Changes the policies atomically; `change` may run several times. Gives the new ones.
+    /// Updates a namespace's policies atomically, and returns the new policies. `change` may run several
+    /// times.
     pub async fn update_namespace(
         &self,
         name: &NamespaceName,
         change: impl FnMut(&mut Policies) -> Result<(), StoreError>,
     ) -> Result<Policies, StoreError> {
-        self.records.update(&layout::namespace(name), &namespace_called(name), change).await
+        self.records.update(&layout::namespace(name), &describe_namespace(name), change).await
     }
 
-    /// Deletes only the namespace's own records. The result is `NotEmpty` while the namespace has topics.
+    /// Deletes only the namespace's own records. Fails with `NotEmpty` while the namespace has topics.
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), StoreError> {
         self.check_empty(&Target::Namespace(name.clone())).await?;
         self.delete_namespace_records(name, None).await
@@ -231,23 +238,24 @@ impl NamespaceStore {
             {
                 Ok(()) => return Ok(()),
                 Err(MetadataError::NotFound { key }) if key == policies => {
-                    return Err(StoreError::NotFound(namespace_called(name)));
+                    return Err(StoreError::NotFound(describe_namespace(name)));
                 }
-                // The other record came or went meanwhile.
+                // The bundle record was created or deleted in the meantime.
                 Err(MetadataError::NotFound { .. } | MetadataError::Conflict { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(StoreError::Contended(namespace_called(name)))
+        Err(StoreError::Contended(describe_namespace(name)))
     }
 
-    /// Full names of a namespace's topics, sorted: what is stored, and every partition of its partitioned topics, used
-    /// or not. Without such a namespace: none.
+    /// Returns the sorted full names of a namespace's persistent topics: all stored topics, and every
+    /// partition of its partitioned topics, even unused ones. The list is empty if the namespace does not
+    /// exist.
     pub async fn topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let stored = self.records.names(&layout::managed_ledgers(namespace)).await?;
         let mut topics = parse_topics(Domain::Persistent, namespace, &stored);
         for topic in self.partitioned_topics(Domain::Persistent, namespace).await? {
-            // Deleted since it was listed: then it has no partitions.
+            // A topic that was deleted after it was listed has no partitions.
             let partitions = self.partitions(&topic).await?.map_or(0, |record| record.partitions);
             topics.extend((0..partitions).map(|partition| topic.with_partition(partition)));
         }
@@ -270,17 +278,17 @@ impl NamespaceStore {
         Ok(stored)
     }
 
-    /// Is the topic stored? Partitions exist once they were used.
+    /// Returns whether the topic has a managed ledger. A partition has one only after its first use.
     pub async fn topic_exists(&self, topic: &TopicName) -> Result<bool, StoreError> {
         self.records.exists(&layout::managed_ledger(&topic.managed_ledger_name())).await
     }
 
-    /// `Invalid` if one of them has no record.
+    /// Fails with `Invalid` if any of the named clusters does not exist.
     pub async fn check_clusters(&self, names: &[String]) -> Result<(), StoreError> {
         for name in names {
             if !self.records.exists(&layout::cluster(name)).await? {
                 return Err(StoreError::Invalid(format!(
-                    "cluster {name} does not exist; create it first, or use one of `clusters list`"
+                    "cluster {name} does not exist; create it first, or choose one from `clusters list`"
                 )));
             }
         }
@@ -288,7 +296,8 @@ impl NamespaceStore {
     }
 }
 
-/// Keys that do not decode were not written by a broker.
+/// Parses metadata keys into sorted topic names. Keys that cannot be decoded were not written by a broker,
+/// and are skipped.
 pub(super) fn parse_topics(domain: Domain, namespace: &NamespaceName, keys: &[String]) -> Vec<TopicName> {
     let parse = |key: &String| format!("{}://{namespace}/{}", domain.as_str(), decode(key)?).parse().ok();
     let mut topics: Vec<TopicName> = keys.iter().filter_map(parse).collect();

@@ -1,8 +1,9 @@
-//! The limit on the number of topics in a namespace.
+//! Enforces the limit on the number of topics in a namespace.
 //!
-//! Each partition and each segment counts as one topic. The namespace's own policy counts as Pulsar does. The limit of a cluster, a
-//! tenant or a resource group also counts what a client could otherwise create without end: topics with the name of a system topic,
-//! and names that have schemas or policies but no persistent topic.
+//! Each partition and each segment counts as one topic. The namespace's own policy counts topics as Pulsar
+//! does. The limit of a cluster, a tenant or a resource group also counts objects that a client could
+//! otherwise create without bound: topics with the name of a system topic, and names that have schemas or
+//! policies but no persistent topic.
 
 use std::collections::HashSet;
 
@@ -20,23 +21,25 @@ use super::topic_policies::TOPIC_POLICIES;
 use crate::scalable::Record;
 
 impl NamespaceStore {
-    /// Returns `Invalid` if the namespace may not have `more` further topics.
+    /// Fails with `Invalid` if `more` additional topics would exceed the namespace's topic limit.
     pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
         self.check_topic_count(namespace, None, more).await
     }
 
-    /// Does the same for the creation of `topic`, which takes the place of the schemas and policies that were stored for it.
-    pub(crate) async fn check_room_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
+    /// Checks the namespace's topic limit for the creation of `topic`. Schemas and policies that are already
+    /// stored under its name are not counted separately.
+    pub(crate) async fn check_topic_limit_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
         self.check_topic_count(topic.namespace(), Some(topic), more).await
     }
 
-    /// Checks that the namespace has room for the first schema or policy of a name that has no persistent topic.
-    pub(super) async fn check_room_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
+    /// Checks the namespace's topic limit before the first schema or policy is stored under a name that has
+    /// no persistent topic.
+    pub(super) async fn check_topic_limit_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
         let (_, ceiling) = self.topic_limits(topic.namespace()).await?;
         if ceiling.is_none() || self.has_persistent_topic(topic).await? {
             return Ok(());
         }
-        self.check_room_for(topic, 1).await
+        self.check_topic_limit_for(topic, 1).await
     }
 
     /// Returns whether a plain, partitioned or scalable topic uses the schemas of this name.
@@ -51,7 +54,7 @@ impl NamespaceStore {
         Ok(!self.stored_partitions(&whole).await?.is_empty())
     }
 
-    /// Returns the namespace's own limit, and the lowest one of its resource groups.
+    /// Returns the namespace's own topic limit, and the lowest topic limit of its resource groups.
     async fn topic_limits(
         &self,
         namespace: &NamespaceName,
@@ -99,7 +102,8 @@ impl NamespaceStore {
             count => format!(" and {count} names with only schemas or policies,"),
         };
         Err(StoreError::Invalid(format!(
-            "namespace {namespace} has {count} topics{reserved} and may have {max}; delete some, or raise maxTopicsPerNamespace"
+            "namespace {namespace} has {count} topics{reserved} and may have at most {max}; delete some, \
+             or raise maxTopicsPerNamespace"
         )))
     }
 }
@@ -111,7 +115,8 @@ pub(super) fn persistent_name(topic: &TopicName) -> TopicName {
         .expect("the name is valid in any domain")
 }
 
-/// Returns the checks that no plain, partitioned or scalable topic has this name.
+/// Returns transaction checks that pass only if no non-partitioned, partitioned or scalable topic has this
+/// name.
 pub(super) fn is_missing(topic: &TopicName) -> [Op; 3] {
     let plain = layout::managed_ledger(&topic.managed_ledger_name());
     [plain, layout::partitioned_topic(topic), layout::scalable_topic(topic)]

@@ -1,4 +1,5 @@
-//! Lists of a namespace's topics for clients that watch it: one list a namespace, read again when records change.
+//! Maintains the topic lists of namespaces that clients watch. Each namespace has one shared list, which is
+//! reread when its records change.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,39 +15,42 @@ use tokio::sync::watch;
 use super::error::StoreError;
 use super::store::NamespaceStore;
 
-/// After a failed read. Until then watchers keep the list that they have: what cannot be read is not gone.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Delay before a failed listing is retried. Watchers keep their current list in the meantime, so that a read
+/// failure does not look like deleted topics.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The namespaces that clients watch. Each has a task and two watches of the store while it has watchers.
+/// The topic lists of all watched namespaces. Each namespace has a task and two metadata watches while it has
+/// watchers.
 pub struct TopicFeeds {
     store: NamespaceStore,
     clock: SharedClock,
-    feeds: Mutex<HashMap<NamespaceName, watch::Sender<Listed>>>,
+    feeds: Mutex<HashMap<NamespaceName, watch::Sender<ListState>>>,
 }
 
 #[derive(Clone)]
-enum Listed {
+enum ListState {
     Pending,
-    /// Never follows a list.
+    /// The first listing failed. This state never replaces a successful listing.
     Failed(StoreError),
     Topics(Arc<Vec<TopicName>>),
 }
 
-/// One watcher's view of a namespace. Stays up to date until dropped.
+/// One watcher's subscription to a namespace's topic list. It stays up to date until it is dropped.
 pub struct TopicFeed {
-    listed: watch::Receiver<Listed>,
+    listed: watch::Receiver<ListState>,
 }
 
 impl TopicFeed {
-    /// The newest list: every persistent topic, sorted. [`TopicFeed::changed`] will not tell of it again.
+    /// Returns the latest sorted list of persistent topics, and marks it as seen for [`TopicFeed::changed`].
     pub fn topics(&mut self) -> Arc<Vec<TopicName>> {
         match &*self.listed.borrow_and_update() {
-            Listed::Topics(topics) => Arc::clone(topics),
-            Listed::Pending | Listed::Failed(_) => Arc::default(),
+            ListState::Topics(topics) => Arc::clone(topics),
+            ListState::Pending | ListState::Failed(_) => Arc::default(),
         }
     }
 
-    /// Resolves when there is a newer list; lists in between are passed over. False: the store has ended. Cancel-safe.
+    /// Waits for a newer list, skipping intermediate ones. Returns false if the metadata store has shut down.
+    /// Cancel-safe.
     pub async fn changed(&mut self) -> bool {
         self.listed.changed().await.is_ok()
     }
@@ -57,27 +61,30 @@ impl TopicFeeds {
         Arc::new(TopicFeeds { store, clock, feeds: Mutex::default() })
     }
 
-    /// The topics of a namespace from now on; none, if there is no such namespace yet. Cancel-safe.
+    /// Starts watching a namespace's topics. The list is empty while the namespace does not exist.
+    /// Cancel-safe.
     pub async fn follow(self: &Arc<Self>, namespace: &NamespaceName) -> Result<TopicFeed, StoreError> {
         let mut listed = self.subscribe(namespace);
-        let known = listed.wait_for(|listed| !matches!(listed, Listed::Pending)).await;
-        if let Listed::Failed(error) = &*known.map_err(|_| StoreError::Metadata("it was closed".into()))? {
+        let known = listed.wait_for(|listed| !matches!(listed, ListState::Pending)).await;
+        if let ListState::Failed(error) =
+            &*known.map_err(|_| StoreError::Metadata("the store was closed".into()))?
+        {
             return Err(error.clone());
         }
         Ok(TopicFeed { listed })
     }
 
-    fn subscribe(self: &Arc<Self>, namespace: &NamespaceName) -> watch::Receiver<Listed> {
+    fn subscribe(self: &Arc<Self>, namespace: &NamespaceName) -> watch::Receiver<ListState> {
         let mut feeds = self.feeds();
         if let Some(feed) = feeds.get(namespace) {
             return feed.subscribe();
         }
-        let (feed, listed) = watch::channel(Listed::Pending);
+        let (feed, listed) = watch::channel(ListState::Pending);
         feeds.insert(namespace.clone(), feed.clone());
         let task = Task {
-            // Watched before it is listed: no change falls in between.
-            stored: Directory::of(&self.store, layout::managed_ledgers(namespace)),
-            partitioned: Directory::of(&self.store, layout::partitioned_topics(namespace, "persistent")),
+            // The watches start before the first listing, so that no change is missed.
+            stored: ChildWatch::of(&self.store, layout::managed_ledgers(namespace)),
+            partitioned: ChildWatch::of(&self.store, layout::partitioned_topics(namespace, "persistent")),
             feeds: Arc::clone(self),
             namespace: namespace.clone(),
             feed,
@@ -86,42 +93,43 @@ impl TopicFeeds {
         listed
     }
 
-    /// Namespaces that are watched.
+    /// Returns the number of watched namespaces.
     #[cfg(any(test, feature = "testing"))]
     pub fn count(&self) -> usize {
         self.feeds().len()
     }
 
-    /// Forgets a feed without watchers. False: it has a new one.
-    fn forget_unheard(&self, namespace: &NamespaceName) -> bool {
+    /// Removes a namespace's feed if it has no watchers. Returns false if a new watcher has subscribed.
+    fn remove_if_unwatched(&self, namespace: &NamespaceName) -> bool {
         let mut feeds = self.feeds();
-        let unheard = feeds.get(namespace).is_none_or(|feed| feed.receiver_count() == 0);
-        if unheard {
+        let is_unwatched = feeds.get(namespace).is_none_or(|feed| feed.receiver_count() == 0);
+        if is_unwatched {
             feeds.remove(namespace);
         }
-        unheard
+        is_unwatched
     }
 
-    fn feeds(&self) -> MutexGuard<'_, HashMap<NamespaceName, watch::Sender<Listed>>> {
+    fn feeds(&self) -> MutexGuard<'_, HashMap<NamespaceName, watch::Sender<ListState>>> {
         self.feeds.lock()
     }
 }
 
-/// Changes of the records directly below a key.
-struct Directory {
+/// A watch on the records directly below a metadata key.
+struct ChildWatch {
     prefix: String,
     watch: Watch,
 }
 
-impl Directory {
+impl ChildWatch {
     fn of(store: &NamespaceStore, key: String) -> Self {
         let prefix = format!("{key}/");
         let watch = store.records.metadata.watch(&prefix);
-        Directory { prefix, watch }
+        ChildWatch { prefix, watch }
     }
 
-    /// The next event that may have changed the list; `None` when the store has gone. Cursors lie below the records and
-    /// change nothing; `written`: so do records that are written again.
+    /// Waits for the next event that may have changed the topic list. Returns `None` when the metadata store
+    /// has shut down. Cursor records, which are nested deeper, are ignored. Updates of existing records count
+    /// only if `written` is true.
     async fn next(&mut self, written: bool) -> Option<()> {
         loop {
             let (key, changes) = match self.watch.next().await? {
@@ -140,9 +148,9 @@ impl Directory {
 struct Task {
     feeds: Arc<TopicFeeds>,
     namespace: NamespaceName,
-    stored: Directory,
-    partitioned: Directory,
-    feed: watch::Sender<Listed>,
+    stored: ChildWatch,
+    partitioned: ChildWatch,
+    feed: watch::Sender<ListState>,
 }
 
 impl Task {
@@ -151,11 +159,12 @@ impl Task {
             let clock = &self.feeds.clock;
             let began = clock.now();
             let listed = self.feeds.store.topics(&self.namespace).await;
-            // Where many topics appear at once, at most half of the time is spent on listing them.
-            let rest = if listed.is_ok() { clock.now().saturating_sub(began) } else { RETRY_AFTER };
+            // The task pauses for as long as the listing took, so that a burst of new topics keeps it busy at
+            // most half of the time.
+            let pause = if listed.is_ok() { clock.now().saturating_sub(began) } else { RETRY_DELAY };
             let again = listed.is_err();
             self.publish(listed);
-            if !rest.is_zero() && !self.rest(rest).await {
+            if !pause.is_zero() && !self.pause(pause).await {
                 return;
             }
             if !again && !self.next_change().await {
@@ -166,40 +175,41 @@ impl Task {
 
     fn publish(&self, listed: Result<Vec<TopicName>, StoreError>) {
         self.feed.send_if_modified(|known| match (listed, &known) {
-            (Ok(topics), Listed::Topics(before)) if **before == topics => false,
+            (Ok(topics), ListState::Topics(before)) if **before == topics => false,
             (Ok(topics), _) => {
-                *known = Listed::Topics(Arc::new(topics));
+                *known = ListState::Topics(Arc::new(topics));
                 true
             }
-            (Err(error), Listed::Topics(_)) => {
-                tracing::warn!(namespace = %self.namespace, %error, "list the topics for watchers; trying again");
+            (Err(error), ListState::Topics(_)) => {
+                tracing::warn!(namespace = %self.namespace, %error, "could not list the namespace's topics for its watchers; retrying");
                 false
             }
             (Err(error), _) => {
-                *known = Listed::Failed(error);
+                *known = ListState::Failed(error);
                 true
             }
         });
     }
 
-    /// False: there are no watchers any more.
-    async fn rest(&self, time: Duration) -> bool {
+    /// Sleeps for `time`. Returns false early if the last watcher leaves.
+    async fn pause(&self, time: Duration) -> bool {
         loop {
             tokio::select! {
                 () = self.feeds.clock.sleep(time) => return true,
-                () = self.feed.closed() => if self.feeds.forget_unheard(&self.namespace) { return false },
+                () = self.feed.closed() => if self.feeds.remove_if_unwatched(&self.namespace) { return false },
             }
         }
     }
 
-    /// False: there are no watchers any more, or the store has gone.
+    /// Waits for a change of the namespace's topics. Returns false if the last watcher has left or the
+    /// metadata store has shut down.
     async fn next_change(&mut self) -> bool {
         loop {
             let change = tokio::select! {
                 change = self.stored.next(false) => change,
                 change = self.partitioned.next(true) => change,
                 () = self.feed.closed() => {
-                    if self.feeds.forget_unheard(&self.namespace) {
+                    if self.feeds.remove_if_unwatched(&self.namespace) {
                         return false;
                     }
                     continue;

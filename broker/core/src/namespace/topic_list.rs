@@ -1,16 +1,17 @@
-//! Lists of a namespace's topics as clients ask for them: filtered by a pattern, with a hash to compare.
+//! Filters a namespace's topic list by a client's pattern, and computes the hash with which clients detect
+//! changes.
 
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::checksum::crc32c;
 use regex::{Regex, RegexBuilder};
 
-/// Longer patterns are left to the client to evaluate.
+/// Maximum length of a pattern that the broker evaluates. The client must apply longer patterns itself.
 const PATTERN_CHARS_MAX: usize = 50;
 
-/// Memory a compiled pattern may take: it comes from a client.
+/// Maximum memory of a compiled pattern. Patterns are untrusted client input.
 const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 
-/// System topics are not offered to pattern subscriptions.
+/// Returns whether the topic is one of Pulsar's system topics, which pattern subscriptions never match.
 pub fn is_system(topic: &TopicName) -> bool {
     if !topic.local().contains("__") {
         return false;
@@ -23,7 +24,8 @@ pub fn is_system(topic: &TopicName) -> bool {
         || local.starts_with("__transaction_log_")
 }
 
-/// Compiles a client's pattern; `None` if the client has to filter by itself: too long, or not our dialect.
+/// Compiles a client's topic pattern. Returns `None` if the pattern is empty, too long or uses unsupported
+/// syntax, in which case the client must filter the list itself.
 pub fn compile(pattern: &str) -> Option<Regex> {
     if pattern.is_empty() || pattern.chars().count() > PATTERN_CHARS_MAX {
         return None;
@@ -32,12 +34,13 @@ pub fn compile(pattern: &str) -> Option<Regex> {
     RegexBuilder::new(&format!("^(?:{bare})$")).size_limit(PATTERN_BYTES_MAX).build().ok()
 }
 
-/// Does the topic's name, without scheme and partition suffix, match as a whole?
+/// Returns whether the pattern matches the topic's whole name, without its scheme and partition suffix.
 pub fn matches(pattern: &Regex, topic: &TopicName) -> bool {
     pattern.is_match(without_scheme(topic.without_partition().as_str()))
 }
 
-/// CRC-32C over the sorted names joined by commas, as the hex of its little-endian bytes (as Guava prints a hash).
+/// Returns the hash of a topic list: the CRC-32C of the sorted, comma-joined names, as the hex of its
+/// little-endian bytes (the way Guava prints a hash).
 pub fn hash<'a>(topics: impl IntoIterator<Item = &'a TopicName>) -> String {
     let mut names: Vec<&str> = topics.into_iter().map(TopicName::as_str).collect();
     names.sort_unstable();
@@ -66,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_of_ours_is_left_to_the_client() {
+    fn an_unsupported_pattern_is_left_to_the_client() {
         assert!(compile("(").is_none());
         assert!(compile(&"a".repeat(51)).is_none());
     }
@@ -75,12 +78,12 @@ mod tests {
     fn the_hash_does_not_depend_on_the_order() {
         let (a, b) = (topic("a"), topic("b"));
         assert_eq!(hash(&[a.clone(), b.clone()]), hash(&[b, a]));
-        // CRC-32C of nothing is 0.
+        // The CRC-32C of empty input is 0.
         assert_eq!(hash(&[]), "00000000");
     }
 
     #[test]
-    fn what_the_system_keeps_is_not_listed() {
+    fn system_topics_are_not_listed() {
         assert!(is_system(&topic("__change_events")));
         assert!(!is_system(&topic("events")));
     }

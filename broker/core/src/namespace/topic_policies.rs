@@ -1,4 +1,4 @@
-//! The policies that one topic has of its own, in front of its namespace's.
+//! Reads and writes topic-level policies, which override the namespace's policies.
 
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::{TopicName, encode};
@@ -8,25 +8,28 @@ use super::error::StoreError;
 use super::records::put;
 use super::store::NamespaceStore;
 
-/// Parent of the records. Pulsar keeps its own as messages of a system topic, which only brokers read.
+/// The parent key of all topic-level policy records. Pulsar instead stores these policies in a system topic,
+/// which only its brokers read.
 pub const TOPIC_POLICIES: &str = "/magnetar/topic-policies";
 
-/// Lost races in a row before giving up.
+/// Maximum number of compare-and-set attempts for one update.
 const UPDATE_ATTEMPTS: usize = 16;
 
-/// Where a topic's record lies; all partitions or segments share it.
+/// Returns the metadata key of a topic's policies. All partitions or segments of a topic share the key.
 pub fn topic_policies_key(topic: &TopicName) -> String {
     let base = topic.whole();
     format!("{TOPIC_POLICIES}/{}/{}/{}", base.namespace(), base.domain().as_str(), encode(base.local()))
 }
 
 impl NamespaceStore {
-    /// Properties of the same names and forms as in the record of a namespace. `None`: it has none of its own.
+    /// Returns a topic's topic-level policies, or `None` if it has none. The properties have the same names
+    /// and formats as in a namespace's record.
     pub async fn topic_policies(&self, topic: &TopicName) -> Result<Option<Map<String, Value>>, StoreError> {
         self.records.get(&topic_policies_key(topic)).await
     }
 
-    /// Changes them atomically; `change` may run several times. A record without properties goes away.
+    /// Updates a topic's policies atomically. `change` may run several times. The record is deleted if no
+    /// property remains.
     pub async fn update_topic_policies(
         &self,
         topic: &TopicName,
@@ -43,7 +46,7 @@ impl NamespaceStore {
             change(&mut record);
             record.retain(|_, value| !value.is_null());
             if found.is_none() && !record.is_empty() {
-                self.check_room_for_name(topic).await?;
+                self.check_topic_limit_for_name(topic).await?;
             }
             let expect = found.map_or(Expect::Missing, |value| Expect::Version(value.version));
             let written = match (record.is_empty(), expect) {
@@ -57,10 +60,10 @@ impl NamespaceStore {
                 Err(other) => return Err(other.into()),
             }
         }
-        Err(StoreError::Contended(format!("the policies of topic {topic}")))
+        Err(StoreError::Contended(format!("the policy record of topic {topic}")))
     }
 
-    /// Forgets them, when the topic goes.
+    /// Deletes a topic's topic-level policies, if it has any.
     pub async fn delete_topic_policies(&self, topic: &TopicName) -> Result<(), StoreError> {
         let op = Op::Delete { key: topic_policies_key(topic), expect: Expect::Any };
         match self.records.write(vec![op]).await {

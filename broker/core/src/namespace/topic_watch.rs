@@ -1,4 +1,5 @@
-//! The topics that one watcher of a namespace knows, and the next change to send it (PIP-145). A plain state machine.
+//! Tracks the topics that one namespace watcher knows, and computes the next change to send to it (PIP-145).
+//! This module does no IO.
 
 use std::sync::Arc;
 
@@ -7,35 +8,38 @@ use regex::Regex;
 
 use super::topic_list::{hash, is_system, matches};
 
-/// One watcher: a pattern, and the topics that it was told of.
+/// The state of one topic list watcher: its pattern and the last list that was processed for it.
 #[derive(Clone)]
 pub struct TopicWatch {
     pattern: Regex,
-    /// Sorted, each once, and shared with the other watchers. Those that match were told.
+    /// The namespace's topics, sorted, without duplicates, and shared with other watchers. The matching
+    /// topics have been sent to the client.
     listed: Arc<Vec<TopicName>>,
 }
 
-/// How what matches differs from what was told before; never empty.
+/// The matching topics that were added or deleted since the last update. A change is never empty.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TopicChange {
     pub new: Vec<TopicName>,
     pub deleted: Vec<TopicName>,
-    /// Of everything that matches now, as [`hash`] gives it.
+    /// The [`hash`] of all topics that match after this change.
     pub hash: String,
 }
 
 impl TopicWatch {
-    /// `listed` are the namespace's topics, sorted; those that match count as told.
+    /// Creates a watcher. `listed` is the namespace's sorted topic list, and the client is assumed to know
+    /// the matching topics.
     pub fn new(pattern: Regex, listed: &Arc<Vec<TopicName>>) -> Self {
         TopicWatch { pattern, listed: Arc::clone(listed) }
     }
 
-    /// What matches, sorted.
+    /// Returns the sorted topics that match the pattern.
     pub fn known(&self) -> Vec<TopicName> {
         self.matching(self.listed.iter())
     }
 
-    /// Takes a newer list, sorted. `None`: nothing of it concerns this watcher.
+    /// Processes a newer sorted list, and returns the change to send. Returns `None` if no matching topic was
+    /// added or deleted.
     pub fn on_listed(&mut self, listed: &Arc<Vec<TopicName>>) -> Option<TopicChange> {
         let before = std::mem::replace(&mut self.listed, Arc::clone(listed));
         let (new, deleted) =
@@ -51,7 +55,7 @@ impl TopicWatch {
     }
 }
 
-/// Both are sorted.
+/// Returns the topics in `all` that are not in `others`. Both slices must be sorted.
 fn without<'a>(all: &'a [TopicName], others: &'a [TopicName]) -> impl Iterator<Item = &'a TopicName> {
     let mut others = others.iter().peekable();
     all.iter().filter(move |topic| {
@@ -74,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_is_told_of_what_matches_and_of_nothing_else() {
+    fn a_watcher_is_notified_only_of_matching_topics() {
         let mut watch = watch(&["a", "b"]);
         assert_eq!(watch.known(), topics(&["a"]));
         assert_eq!(watch.on_listed(&topics(&["__change_events", "a", "b", "c"]).into()), None);
@@ -86,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_told_twice() {
+    fn no_change_is_reported_twice() {
         let mut watch = watch(&[]);
         assert!(watch.on_listed(&topics(&["a"]).into()).is_some());
         assert_eq!(watch.on_listed(&topics(&["a"]).into()), None);

@@ -1,6 +1,6 @@
-//! Which records a piece of work has written, with what they held before: for the audit log.
+//! Records the metadata writes of an operation, with the previous values, for the audit log.
 //!
-//! The list belongs to the task, as a span of the log does, so that a handler cannot forget to pass it on.
+//! The list is task-local, like a tracing span, so that a handler cannot forget to pass it on.
 
 use std::cell::RefCell;
 
@@ -9,10 +9,12 @@ use magnetar_common::metadata::{MetadataError, Op, SharedMetadata};
 
 use super::marks::MARKS;
 
-/// Deleting a tenant by force writes records of all its topics; the last ones are kept, which are those of the tenant.
+/// Maximum number of recorded writes per operation. Force-deleting a tenant writes records for all its
+/// topics, so only the last writes are kept, which are those of the tenant itself.
 const WRITTEN_MAX: usize = 16;
 
-/// `None`: there was, or is, no such record.
+/// One recorded metadata write. `before` is `None` for a created record, and `after` is `None` for a deleted
+/// one.
 pub struct Written {
     pub key: String,
     pub before: Option<Bytes>,
@@ -23,7 +25,7 @@ tokio::task_local! {
     static WRITTEN: RefCell<Vec<Written>>;
 }
 
-/// Does the work, and tells what it wrote.
+/// Runs `work`, and returns its result together with the metadata writes that it made.
 pub async fn recording<T>(work: impl Future<Output = T>) -> (T, Vec<Written>) {
     WRITTEN.scope(RefCell::default(), async { (work.await, WRITTEN.with(RefCell::take)) }).await
 }
@@ -35,13 +37,14 @@ pub(super) async fn transact(metadata: &SharedMetadata, ops: Vec<Op>) -> Result<
     let mut written = Vec::new();
     for op in &ops {
         let (key, after) = match op {
-            // A mark records how far a deletion has come. It is not one of the things that the caller changed.
+            // Deletion marks only track progress, so they are not recorded as changes by the caller.
             _ if op.key().starts_with(MARKS) => continue,
             Op::Put { key, value, .. } => (key, Some(value.clone())),
             Op::Delete { key, .. } => (key, None),
             Op::Check { .. } => continue,
         };
-        // Exact for a write that expects a version: it fails if another one came in between.
+        // The previous value is exact for a write that expects a version, because that write fails if another
+        // one intervenes.
         let before = metadata.get(key).await?.map(|value| value.bytes);
         written.push(Written { key: key.clone(), before, after });
     }

@@ -1,6 +1,7 @@
-//! Scalable topics as values and machines: the graph of segments, its record, who reads which segment, and when to split or merge.
+//! Defines the data types and state machines of scalable topics: the segment graph, its record, the
+//! assignment of segments to consumers, and the decisions to split or merge.
 //!
-//! `controller` acts on them. This module must never know of a store, a clock or another broker.
+//! The `controller` module drives them. This module must never access a store, a clock or another broker.
 
 mod group;
 mod layout;

@@ -1,4 +1,5 @@
-//! What the metadata store holds of a scalable topic: JSON, described in docs/scalable-topics.md.
+//! Defines a scalable topic's record in the metadata store. Its JSON format is described in
+//! docs/scalable-topics.md.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +7,41 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{Change, Layout};
 
-/// A release that changes what a field means counts it up. An older one then leaves the topic alone.
+/// The record's format version. A release that changes the meaning of a field increments it, and older
+/// releases then refuse to serve the topic.
 const FORMAT: u32 = 1;
 
-/// Of properties and of the names of subscriptions together.
+/// Maximum combined size of a topic's properties and subscriptions in its record.
 const TEXT_BYTES_MAX: usize = 256 << 10;
 
 pub type Properties = BTreeMap<String, String>;
 
-/// By name, with the properties that they are created with.
+/// A topic's subscriptions by name, each with the properties that it is created with.
 pub(crate) type Subscriptions = BTreeMap<String, Properties>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     format: u32,
-    /// Tells it from an earlier topic of its name.
+    /// The creation time in ms since the Unix epoch, which distinguishes the topic from earlier topics of the
+    /// same name.
     pub(crate) created_ms: u64,
     pub layout: Layout,
-    /// Every segment has a cursor for each. A child gets them before it takes a message.
+    /// The topic's subscriptions. Every segment has a cursor for each, and a new segment gets its cursors
+    /// before it accepts a message.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub subscriptions: Subscriptions,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub properties: Properties,
-    /// Its parents may be sealed already: it must be finished before anything else.
+    /// The change in progress. Its parents may already be sealed, so it must be finished before any other
+    /// operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pending: Option<Change>,
-    /// Topics to delete: segments that have left the layout, and children of a change that did not become pending.
+    /// The segment topics that still have to be deleted: segments removed from the layout, and children of a
+    /// change that never became pending.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) leftovers: Vec<String>,
-    /// Its deletion has begun: no client may use it.
+    /// Whether the topic is being deleted. If so, no client may use it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) deleted: bool,
 }
@@ -61,25 +67,29 @@ impl Record {
         }
         let Head { format } = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if format != FORMAT {
-            return Err(format!("it has format {format}; serve it with the newer release that wrote it"));
+            return Err(format!(
+                "the record has format version {format}; serve the topic with the newer release that wrote \
+                 it"
+            ));
         }
         let record: Record = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         record.layout.check().map(|()| record)
     }
 
-    /// Whether what users have put into it is within its bound.
+    /// Checks that the topic's properties and subscriptions fit within `TEXT_BYTES_MAX`.
     pub(crate) fn check_size(&self) -> Result<(), String> {
         let text = serde_json::to_vec(&(&self.subscriptions, &self.properties)).unwrap_or_default();
         match text.len() <= TEXT_BYTES_MAX {
             true => Ok(()),
             false => Err(format!(
-                "a scalable topic's properties and the names of its subscriptions have {} KiB at most; delete some",
+                "a scalable topic's properties and subscription names may take at most {} KiB; delete some",
                 TEXT_BYTES_MAX >> 10
             )),
         }
     }
 
-    /// One active segment and nothing under way: its controller has nothing to do.
+    /// Returns whether the topic has a single segment and no operation in progress, so that its controller
+    /// has nothing to do.
     pub(crate) fn is_settled(&self) -> bool {
         self.layout.segments.len() == 1
             && self.pending.is_none()

@@ -1,7 +1,8 @@
-//! Which segments of one topic are split or merged without anybody asking: traffic and time in, steps out.
+//! Decides which segments of a topic are split or merged automatically, based on their traffic and the time.
 //!
-//! Against storms of changes: cooldowns count from the times in the layout, so they outlive a controller; a merge never makes
-//! what would soon be hot; and a segment whose traffic two splits have not divided is left alone, as it is that of one key.
+//! Three rules prevent flapping. Cooldowns are measured from the timestamps in the layout, so they survive a
+//! change of controller. A merge never creates a segment that would soon be hot. A segment whose traffic two
+//! splits have not divided is not split again, because its traffic comes from a single key.
 
 use std::collections::BTreeMap;
 
@@ -9,35 +10,38 @@ use magnetar_broker_topic::policies::{AutoScale, Traffic};
 
 use super::layout::{Layout, SEGMENTS_MAX, Segment, Step};
 
-/// A merged segment has at most this heat.
+/// Maximum heat of a merged segment. Heat is traffic relative to the split threshold.
 const MERGED_HEAT_MAX: f64 = 0.5;
 
-/// A segment is not split if it has this share of the traffic of a range that is `NEIGHBOURHOOD` times as wide.
-const LONELY_SHARE: f64 = 0.9;
+/// The share of traffic at which a segment is assumed to have a single hot key and is not split. The share is
+/// measured within a hash range `NEIGHBOURHOOD` times as wide as the segment.
+const HOT_KEY_SHARE: f64 = 0.9;
 const NEIGHBOURHOOD: u32 = 4;
 
-/// Merges leave the rest of the layout to splits, which are more urgent.
-const MERGES_UP_TO: usize = SEGMENTS_MAX * 3 / 4;
+/// Number of segments at which automatic merges stop. The remaining capacity of the layout is reserved for
+/// splits, which are more urgent.
+const MERGE_SEGMENTS_MAX: usize = SEGMENTS_MAX * 3 / 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Scaler {
-    /// Since when each active segment has been cold at every look, in ms since 1970.
+    /// The time since which each active segment has been cold at every check, in ms since the Unix epoch.
     cold_since: BTreeMap<u64, u64>,
 }
 
-/// One look at a topic.
-struct Look<'a> {
+/// The inputs of one scaling decision for a topic.
+struct Snapshot<'a> {
     layout: &'a Layout,
-    /// The active segments by their hashes, with their heat.
+    /// The active segments in hash order, each with its traffic relative to the split threshold.
     active: Vec<(&'a Segment, f64)>,
-    /// Of the largest group.
+    /// Number of consumers in the topic's largest group.
     consumers: usize,
     policy: &'a AutoScale,
     now_ms: u64,
 }
 
 impl Scaler {
-    /// `traffic` has every active segment; `consumers` are those of the largest group.
+    /// Returns the splits or merges to perform now. `traffic` must cover every active segment, and
+    /// `consumers` is the size of the largest consumer group.
     pub(crate) fn decide(
         &mut self,
         layout: &Layout,
@@ -50,43 +54,52 @@ impl Scaler {
         self.cold_since = cold.map(|(id, _)| (*id, *self.cold_since.get(id).unwrap_or(&now_ms))).collect();
         let heat = |segment: &Segment| traffic.get(&segment.id).map_or(0.0, |traffic| policy.heat(*traffic));
         let active = layout.active().into_iter().map(|segment| (segment, heat(segment))).collect();
-        let look = Look { layout, active, consumers, policy, now_ms };
-        Some(look.splits())
+        let snapshot = Snapshot { layout, active, consumers, policy, now_ms };
+        Some(snapshot.splits())
             .filter(|splits| !splits.is_empty())
-            .unwrap_or_else(|| look.merges(&self.cold_since))
+            .unwrap_or_else(|| snapshot.merges(&self.cold_since))
     }
 }
 
-impl Look<'_> {
-    /// Whether no segment with so many parents was made lately.
-    fn has_rested(&self, parents: usize, cooldown_ms: u64) -> bool {
+impl Snapshot<'_> {
+    /// Returns whether the cooldown has passed for all segments with this many parents: 1 for splits, 2 for
+    /// merges.
+    fn is_cooldown_over(&self, parents: usize, cooldown_ms: u64) -> bool {
         let mut made = self.layout.segments.iter().filter(|segment| segment.parents.len() == parents);
         made.all(|segment| self.now_ms.saturating_sub(segment.created.ms) >= cooldown_ms)
     }
 
-    /// How many consumers of a group can have something to read.
-    fn seats(&self) -> usize {
+    /// Returns how many consumers of a group can read concurrently, which is the total number of active
+    /// buckets.
+    fn reader_capacity(&self) -> usize {
         self.active.iter().map(|(segment, _)| usize::from(segment.buckets)).sum()
     }
 
-    /// All hot segments at once, and as many others as there are consumers without one.
+    /// Returns splits for all hot segments, and for further segments while some consumers have nothing to
+    /// read.
     fn splits(&self) -> Vec<Step> {
-        if !self.has_rested(1, self.policy.split_cooldown_ms) {
+        if !self.is_cooldown_over(1, self.policy.split_cooldown_ms) {
             return Vec::new();
         }
         let divisible = self.active.iter().filter(|(segment, _)| segment.width() > 1);
-        let (mut hot, mut others): (Vec<_>, Vec<_>) =
-            divisible.copied().partition(|(segment, heat)| *heat > 1.0 && !self.is_lonely(segment, *heat));
+        let (mut hot, mut others): (Vec<_>, Vec<_>) = divisible
+            .copied()
+            .partition(|(segment, heat)| *heat > 1.0 && !self.has_single_hot_key(segment, *heat));
         hot.sort_by(|a, b| b.1.total_cmp(&a.1));
         others.sort_by_key(|(segment, _)| std::cmp::Reverse(segment.width()));
-        let wanted = hot.len().max(self.consumers.saturating_sub(self.seats()));
-        let room = self.policy.segments_max.saturating_sub(self.active.len());
-        let room = room.min(SEGMENTS_MAX.saturating_sub(self.layout.segments.len()) / 2);
-        hot.iter().chain(&others).take(wanted.min(room)).map(|(segment, _)| Step::Split(segment.id)).collect()
+        let wanted = hot.len().max(self.consumers.saturating_sub(self.reader_capacity()));
+        let capacity = self.policy.segments_max.saturating_sub(self.active.len());
+        let capacity = capacity.min(SEGMENTS_MAX.saturating_sub(self.layout.segments.len()) / 2);
+        hot.iter()
+            .chain(&others)
+            .take(wanted.min(capacity))
+            .map(|(segment, _)| Step::Split(segment.id))
+            .collect()
     }
 
-    /// Whether it has nearly all the traffic of the aligned range around it.
-    fn is_lonely(&self, segment: &Segment, heat: f64) -> bool {
+    /// Returns whether the segment has nearly all the traffic of the aligned hash range around it, which
+    /// indicates a single hot key.
+    fn has_single_hot_key(&self, segment: &Segment, heat: f64) -> bool {
         let width = segment.width() * NEIGHBOURHOOD;
         let start = u32::from(segment.first) / width * width;
         let inside = |(other, heat): &(&Segment, f64)| {
@@ -94,12 +107,13 @@ impl Look<'_> {
                 (u32::from(other.last) + 1).min(start + width).saturating_sub(start.max(other.first.into()));
             if other.id == segment.id { *heat } else { heat * f64::from(overlap) / f64::from(other.width()) }
         };
-        width <= 1 << 16 && heat >= LONELY_SHARE * self.active.iter().map(inside).sum::<f64>()
+        width <= 1 << 16 && heat >= HOT_KEY_SHARE * self.active.iter().map(inside).sum::<f64>()
     }
 
-    /// All pairs of neighbours that have been cold for long, as far as the consumers keep a segment each.
+    /// Returns merges for all adjacent pairs that have been cold for the merge window, as long as every
+    /// consumer keeps a segment to read.
     fn merges(&self, cold_since: &BTreeMap<u64, u64>) -> Vec<Step> {
-        if !self.has_rested(2, self.policy.merge_cooldown_ms) {
+        if !self.is_cooldown_over(2, self.policy.merge_cooldown_ms) {
             return Vec::new();
         }
         let is_cold = |segment: &Segment| {
@@ -113,8 +127,8 @@ impl Look<'_> {
             rest = &rest[1 + usize::from(merges)..];
         }
         let spare = self.active.len().saturating_sub(self.policy.segments_min);
-        let spare = spare.min(self.seats().saturating_sub(self.consumers));
-        steps.truncate(spare.min(MERGES_UP_TO.saturating_sub(self.layout.segments.len())));
+        let spare = spare.min(self.reader_capacity().saturating_sub(self.consumers));
+        steps.truncate(spare.min(MERGE_SEGMENTS_MAX.saturating_sub(self.layout.segments.len())));
         steps
     }
 }

@@ -1,4 +1,4 @@
-//! The machines of scalable topics, without a broker.
+//! Tests the layout, group and scaler state machines without a broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ fn changed(layout: &Layout, steps: &[Step], now_ms: u64) -> Layout {
     next
 }
 
-/// So many segments, and then the steps one after the other.
+/// Returns a layout that starts with this many segments and has had each step applied in turn.
 fn layout(segments: u32, steps: &[Step]) -> Layout {
     steps.iter().fold(Layout::new(segments, 0).unwrap(), |layout, step| changed(&layout, &[*step], 0))
 }
@@ -46,12 +46,12 @@ fn a_split_halves_a_range_and_a_merge_joins_two() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_with_the_reason() {
+fn an_invalid_step_is_rejected_with_the_reason() {
     let three = layout(3, &[Step::Split(0)]);
     let cases = [
         (Step::Split(0), "is sealed"),
         (Step::Split(9), "no segment 9"),
-        (Step::Merge(3, 1), "no neighbours"),
+        (Step::Merge(3, 1), "not adjacent"),
         (Step::Merge(1, 1), "segment 1"),
         (Step::Rebucket(1, 0), "1 to 1024 buckets"),
     ];
@@ -64,7 +64,7 @@ fn what_cannot_be_done_is_refused_with_the_reason() {
     let half = Layout::new(1_024, 0).unwrap();
     let full = changed(&half, &Vec::from_iter((0..512).map(Step::Split)), 0);
     assert_eq!(full.segments.len(), SEGMENTS_MAX);
-    assert!(full.plan(&[Step::Split(600)]).unwrap_err().contains("sealed ones leave"));
+    assert!(full.plan(&[Step::Split(600)]).unwrap_err().contains("sealed segments are removed"));
 }
 
 #[test]
@@ -86,15 +86,15 @@ fn a_regular_topic_is_its_partitions_and_they_are_the_parents_of_all_after_a_mig
 fn a_sealed_segment_leaves_only_after_its_parents() {
     let mut layout = layout(1, &[Step::Split(0), Step::Merge(1, 2)]);
     let may_leave = |layout: &Layout, id, after: &[u64]| {
-        layout.is_next_to_leave(layout.get(id).unwrap(), &after.iter().copied().collect())
+        layout.is_removable(layout.get(id).unwrap(), &after.iter().copied().collect())
     };
     assert!(may_leave(&layout, 0, &[]) && !may_leave(&layout, 1, &[]) && may_leave(&layout, 1, &[0]));
-    assert!(!may_leave(&layout, 3, &[0, 1, 2]), "it is active");
+    assert!(!may_leave(&layout, 3, &[0, 1, 2]), "the segment is active");
     layout.remove(&BTreeSet::from([0]));
     assert!(may_leave(&layout, 1, &[]) && layout.epoch == 3);
 }
 
-/// As the first release with scalable topics writes it. Later ones must read it.
+/// A record as the first release with scalable topics writes it. Later releases must be able to read it.
 const FORMAT_1: &str = r#"{"format":1,"createdMs":5,"layout":{"epoch":1,"nextId":3,"partitions":0,"segments":[
 {"id":0,"first":0,"last":65535,"buckets":1,"created":{"epoch":0,"ms":5},"sealed":{"epoch":1,"ms":7}},
 {"id":1,"first":0,"last":65535,"buckets":1,"parents":[0],"created":{"epoch":1,"ms":7}}]},
@@ -114,10 +114,10 @@ fn the_first_format_is_read_and_written_as_it_was() {
 
 #[test]
 fn a_record_that_is_newer_or_would_lose_keys_is_not_used() {
-    let refusal = |old: &str, new: &str| Record::decode(FORMAT_1.replace(old, new).as_bytes()).unwrap_err();
-    assert!(refusal(r#""format":1,"createdMs":5"#, r#""format":2"#).contains("newer release"));
-    assert!(refusal(r#""id":1,"first":0"#, r#""id":1,"first":1"#).contains("each key once"));
-    assert!(refusal(r#""nextId":3"#, r#""nextId":1"#).contains("out of order"));
+    let error_for = |old: &str, new: &str| Record::decode(FORMAT_1.replace(old, new).as_bytes()).unwrap_err();
+    assert!(error_for(r#""format":1,"createdMs":5"#, r#""format":2"#).contains("newer release"));
+    assert!(error_for(r#""id":1,"first":0"#, r#""id":1,"first":1"#).contains("each key exactly once"));
+    assert!(error_for(r#""nextId":3"#, r#""nextId":1"#).contains("out of order"));
 }
 
 fn streams(layout: Layout, members: &[&str]) -> Group<u32> {
@@ -126,82 +126,87 @@ fn streams(layout: Layout, members: &[&str]) -> Group<u32> {
     group
 }
 
-/// Who is told of what.
-fn news(group: &mut Group<u32>) -> Vec<(u32, Vec<u64>)> {
-    let ids = |told: Assignment| told.segments.iter().map(|(id, _)| *id).collect();
-    group.take_news().into_iter().map(|(address, told)| (address, ids(told))).collect()
+/// Returns the changed assignments, as member addresses with segment ids.
+fn assignments(group: &mut Group<u32>) -> Vec<(u32, Vec<u64>)> {
+    let ids = |assignment: Assignment| assignment.segments.iter().map(|(id, _)| *id).collect();
+    group.take_assignments().into_iter().map(|(address, assignment)| (address, ids(assignment))).collect()
 }
 
 #[test]
-fn consumers_share_the_segments_and_few_change_hands() {
+fn consumers_share_the_segments_and_few_are_reassigned() {
     let mut group = streams(layout(4, &[]), &["a"]);
-    assert_eq!(news(&mut group), [(1, vec![0, 1, 2, 3])]);
+    assert_eq!(assignments(&mut group), [(1, vec![0, 1, 2, 3])]);
     group.join("b", 2);
-    assert_eq!(news(&mut group), [(1, vec![0, 1]), (2, vec![2, 3])]);
+    assert_eq!(assignments(&mut group), [(1, vec![0, 1]), (2, vec![2, 3])]);
     group.join("c", 3);
-    assert_eq!(news(&mut group).len(), 2, "one gives, one takes");
+    assert_eq!(assignments(&mut group).len(), 2, "one member loses a segment and another gains it");
     group.leave("c", &3);
-    assert_eq!(news(&mut group).len(), 1);
+    assert_eq!(assignments(&mut group).len(), 1);
     group.join("b", 4);
     group.leave("b", &2);
-    assert_eq!(news(&mut group), [(4, vec![2, 3])], "it is back, and its lost connection is noticed later");
+    assert_eq!(
+        assignments(&mut group),
+        [(4, vec![2, 3])],
+        "the member reconnected before its old connection was noticed as lost"
+    );
 }
 
 #[test]
-fn children_are_given_out_when_all_their_parents_are_drained() {
+fn children_are_assigned_when_all_their_parents_are_drained() {
     let mut group = streams(layout(2, &[]), &["a", "b"]);
-    assert_eq!(news(&mut group), [(1, vec![0]), (2, vec![1])]);
+    assert_eq!(assignments(&mut group), [(1, vec![0]), (2, vec![1])]);
     group.on_layout(Arc::new(layout(2, &[Step::Merge(0, 1), Step::Split(2)])));
     assert_eq!(
-        (news(&mut group), Vec::from_iter(group.awaited())),
+        (assignments(&mut group), Vec::from_iter(group.awaited())),
         (vec![], vec![(0, Some(Unread)), (1, Some(Unread))])
     );
-    group.on_looked(0, Drained);
-    assert_eq!(news(&mut group), [(1, vec![])]);
-    group.on_looked(1, Drained);
-    assert_eq!((news(&mut group), Vec::from_iter(group.awaited())), (vec![], vec![(2, None)]));
-    group.on_looked(2, Drained);
-    assert_eq!(news(&mut group), [(1, vec![3]), (2, vec![4])], "nobody had to subscribe to the empty one");
+    group.on_progress(0, Drained);
+    assert_eq!(assignments(&mut group), [(1, vec![])]);
+    group.on_progress(1, Drained);
+    assert_eq!((assignments(&mut group), Vec::from_iter(group.awaited())), (vec![], vec![(2, None)]));
+    group.on_progress(2, Drained);
+    assert_eq!(assignments(&mut group), [(1, vec![3]), (2, vec![4])], "the empty segment was never assigned");
 }
 
 #[test]
-fn a_silent_consumer_loses_its_segment_for_a_moment_and_nobody_else_gets_it() {
+fn a_silent_consumer_briefly_loses_its_segment_and_no_other_consumer_gets_it() {
     let mut group = streams(layout(1, &[Step::Split(0)]), &["a", "b"]);
-    group.on_looked(0, Unread);
-    assert_eq!(news(&mut group), [(1, vec![0]), (2, vec![])]);
-    group.on_looked(0, Silent);
-    assert_eq!(news(&mut group), [(1, vec![])]);
-    group.on_looked(0, Unread);
-    assert_eq!(news(&mut group), [(1, vec![0])]);
+    group.on_progress(0, Unread);
+    assert_eq!(assignments(&mut group), [(1, vec![0]), (2, vec![])]);
+    group.on_progress(0, Silent);
+    assert_eq!(assignments(&mut group), [(1, vec![])]);
+    group.on_progress(0, Unread);
+    assert_eq!(assignments(&mut group), [(1, vec![0])]);
 }
 
 #[test]
 fn consumers_without_a_segment_share_one_by_its_buckets_or_wait() {
     let mut group = streams(layout(1, &[Step::Rebucket(0, 2)]), &["a", "b", "c"]);
-    group.on_looked(0, Drained);
-    let told = |group: &mut Group<u32>| {
-        Vec::from_iter(group.take_news().into_iter().map(|(to, told)| (to, told.segments)))
+    group.on_progress(0, Drained);
+    let assignment = |group: &mut Group<u32>| {
+        Vec::from_iter(group.take_assignments().into_iter().map(|(to, assignment)| (to, assignment.segments)))
     };
-    assert_eq!(told(&mut group), [(1, vec![(1, true)]), (2, vec![(1, true)]), (3, vec![])]);
+    assert_eq!(assignment(&mut group), [(1, vec![(1, true)]), (2, vec![(1, true)]), (3, vec![])]);
     group.leave("a", &1);
-    assert_eq!(told(&mut group), [(3, vec![(1, true)])]);
+    assert_eq!(assignment(&mut group), [(3, vec![(1, true)])]);
     group.leave("b", &2);
-    assert_eq!(told(&mut group), [(3, vec![(1, false)])]);
+    assert_eq!(assignment(&mut group), [(3, vec![(1, false)])]);
 }
 
 #[test]
 fn checkpoint_consumers_get_all_segments_and_keep_them_through_changes() {
     let mut group = Group::new(Arc::new(layout(4, &[])), Reading::Checkpoint);
     group.join("a", 1);
-    news(&mut group);
+    assignments(&mut group);
     group.join("b", 2);
-    news(&mut group);
+    assignments(&mut group);
     group.on_layout(Arc::new(layout(4, &[Step::Merge(0, 1)])));
-    assert_eq!((news(&mut group), group.awaited().count()), (vec![(1, vec![0, 1, 4])], 0));
+    assert_eq!((assignments(&mut group), group.awaited().count()), (vec![(1, vec![0, 1, 4])], 0));
 }
 
 proptest! {
-    /// Whatever comes when: a key is never with two readers, nor read before what precedes it; and in the end all is read.
+    /// Checks that, for any order of events, a key never has two readers, no segment is read before its
+    /// ancestors, and every segment is eventually read.
     #[test]
     fn no_segment_is_read_before_its_ancestors_and_none_is_left_out(events in prop::collection::vec((0..6u8, 0..64usize), 0..80)) {
         let mut layout = layout(2, &[]);
@@ -226,11 +231,11 @@ proptest! {
                     held.remove(&member);
                 }
                 _ => if let Some((id, _)) = awaited.get(n % awaited.len().max(1)) {
-                    group.on_looked(*id, if event == 4 { Drained } else { [Unread, Silent][n % 2] });
+                    group.on_progress(*id, if event == 4 { Drained } else { [Unread, Silent][n % 2] });
                     drained.extend((event == 4).then_some(*id));
                 },
             }
-            held.extend(news(&mut group));
+            held.extend(assignments(&mut group));
             let all = Vec::from_iter(held.values().flatten());
             prop_assert_eq!(all.len(), BTreeSet::from_iter(&all).len());
             for id in all {
@@ -242,8 +247,8 @@ proptest! {
     }
 }
 
-/// A topic whose keys are busy as `rate` says, looked at every 10 s.
-struct Scaled {
+/// A simulated topic that is reviewed every 10 s, with a given message rate for each segment.
+struct SimulatedTopic {
     layout: Layout,
     scaler: Scaler,
     policy: AutoScale,
@@ -251,13 +256,13 @@ struct Scaled {
     now_ms: u64,
 }
 
-impl Scaled {
+impl SimulatedTopic {
     fn new(policy: serde_json::Value) -> Self {
         let policy = AutoScale::new(&[Some(&policy)]);
-        Scaled { layout: layout(1, &[]), scaler: Scaler::default(), policy, consumers: 0, now_ms: 0 }
+        SimulatedTopic { layout: layout(1, &[]), scaler: Scaler::default(), policy, consumers: 0, now_ms: 0 }
     }
 
-    /// Gives the number of active segments after it.
+    /// Simulates this many minutes, and returns the resulting number of active segments.
     fn run(&mut self, minutes: u64, rate: impl Fn(&Segment) -> u64) -> usize {
         for _ in 0..minutes * 6 {
             self.now_ms += MINUTE / 6;
@@ -280,33 +285,34 @@ fn evenly(rate: u64) -> impl Fn(&Segment) -> u64 {
 
 #[test]
 fn segments_double_each_minute_until_none_is_hot_and_halve_when_they_have_been_cold() {
-    let mut topic = Scaled::new(json!({}));
+    let mut topic = SimulatedTopic::new(json!({}));
     assert_eq!(topic.run(10, evenly(9_000)), 1);
     assert_eq!([1, 1, 1, 10].map(|minutes| topic.run(minutes, evenly(70_000))), [2, 4, 8, 8]);
     assert_eq!(topic.run(4, evenly(10)), 8);
-    assert_eq!(topic.run(1, evenly(9_000)), 8, "a busy minute begins the window anew");
+    assert_eq!(topic.run(1, evenly(9_000)), 8, "a busy minute restarts the merge window");
     assert_eq!([5, 1, 6, 6].map(|minutes| topic.run(minutes, evenly(10))), [8, 4, 2, 1]);
 }
 
 #[test]
 fn one_hot_key_causes_two_splits_and_no_more() {
-    let mut topic = Scaled::new(json!({}));
+    let mut topic = SimulatedTopic::new(json!({}));
     let one_key =
         |segment: &Segment| if (segment.first..=segment.last).contains(&777) { 500_000 } else { 100 };
     topic.run(600, one_key);
     let splits = topic.layout.children().values().filter(|children| children.len() == 2).count();
-    assert_eq!((splits, topic.layout.segments.len()), (2, 6), "and the two cold ones are merged once");
+    assert_eq!((splits, topic.layout.segments.len()), (2, 6), "the two cold segments are merged once");
 }
 
 #[test]
 fn thresholds_that_overlap_do_not_make_a_topic_flap() {
-    let mut topic = Scaled::new(json!({"splitMsgRateInThreshold": 100, "mergeMsgRateInThreshold": 100}));
+    let mut topic =
+        SimulatedTopic::new(json!({"splitMsgRateInThreshold": 100, "mergeMsgRateInThreshold": 100}));
     assert_eq!((topic.run(600, evenly(120)), topic.layout.epoch), (2, 1));
 }
 
 #[test]
 fn every_consumer_gets_and_keeps_a_segment_within_the_bounds() {
-    let mut topic = Scaled::new(json!({"minSegments": 2, "maxSegments": 6}));
+    let mut topic = SimulatedTopic::new(json!({"minSegments": 2, "maxSegments": 6}));
     topic.consumers = 5;
     assert_eq!(topic.run(60, evenly(0)), 5);
     topic.consumers = 50;

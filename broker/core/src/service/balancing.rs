@@ -1,4 +1,5 @@
-//! The leader's task: looks at the reports every few seconds and has bundles moved and split by their owners.
+//! Runs the leader's load balancing task, which evaluates the load reports every few seconds and asks owners
+//! to move or split bundles.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,16 +11,17 @@ use super::BrokerService;
 use crate::balance::{Action, Balancer, Limits, View};
 use crate::namespace::Cluster;
 
-/// Between two rounds: longer than between two reports.
-const ROUND: Duration = Duration::from_secs(10);
+/// Interval between balancing rounds. It is longer than the interval between load reports.
+const BALANCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the broker leaves the cluster. What was decided and could not be done is decided again, or not.
+/// Balances bundles while this broker is the leader, until it leaves the cluster. A failed action is not
+/// retried, but a later round may decide on it again.
 pub async fn balance(service: Arc<BrokerService>, cluster: Arc<Cluster>) {
     let mut balancer = Balancer::new(Limits::default());
     loop {
         tokio::select! {
             () = cluster.left() => return,
-            () = service.clock.sleep(ROUND) => {}
+            () = service.clock.sleep(BALANCE_INTERVAL) => {}
         }
         if !cluster.is_leader() {
             balancer = Balancer::new(Limits::default());
@@ -30,9 +32,10 @@ pub async fn balance(service: Arc<BrokerService>, cluster: Arc<Cluster>) {
         let bundles = view.brokers.values().flat_map(|bundles| bundles.keys());
         let (isolation, apart) = match try_join(cluster.isolation(), cluster.kept_apart(bundles)).await {
             Ok(read) => read,
-            // Without these records no move can be judged.
+            // The round is skipped, because moves cannot be validated without the placement rules.
             Err(error) => {
-                tracing::debug!(%error, "read which brokers may have what");
+                tracing::debug!(%error, "could not read the isolation policies and anti-affinity groups; skipping this \
+                     balancing round");
                 continue;
             }
         };
@@ -61,11 +64,13 @@ async fn perform(service: &BrokerService, cluster: &Cluster, action: &Action) {
     let brokers = cluster.directory().now();
     let Some(record) = brokers.get(owner) else { return };
     match service.peers.call(&record.addresses(), Method::PUT, &path, "").await {
-        Ok(answer) if answer.status < 300 => tracing::info!(?action, "balanced"),
+        Ok(answer) if answer.status < 300 => tracing::info!(?action, "completed a balancing action"),
         Ok(answer) => {
             let said = String::from_utf8_lossy(&answer.body);
-            tracing::info!(?action, status = answer.status, %said, "the owner did not");
+            tracing::info!(?action, status = answer.status, %said, "the bundle's owner rejected the balancing action; a later round may repeat it");
         }
-        Err(error) => tracing::warn!(?action, %error, "the owner did not answer"),
+        Err(error) => {
+            tracing::warn!(?action, %error, "could not send the balancing action to the bundle's owner; a later round may repeat it")
+        }
     }
 }

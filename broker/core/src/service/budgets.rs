@@ -1,6 +1,7 @@
-//! Which budget a received message counts against until it is stored.
+//! Chooses the memory budget that a received message is charged to until it is stored.
 //!
-//! One that waits for a rate may wait for long, so each tenant has a budget of its own for those: it cannot use up that of all.
+//! A throttled message can wait for a long time, so each tenant has its own budget for such messages and
+//! cannot exhaust the shared budget.
 
 use std::collections::HashMap;
 
@@ -12,17 +13,18 @@ use parking_lot::RwLock;
 use super::BrokerService;
 use crate::session::Payer;
 
-/// A tenant's budget is this part of the one that all topics without a rate share.
-const PART: usize = 4;
+/// The shared publish budget divided by this number is each tenant's budget for throttled topics.
+const TENANT_BUDGET_DIVISOR: usize = 4;
 
-/// By tenant.
+/// The memory budgets for rate-limited topics, by tenant.
 #[derive(Default)]
 pub(super) struct LimitedBudgets(RwLock<HashMap<String, ByteBudget>>);
 
 impl BrokerService {
-    /// Returns who pays for receiving a message to a topic of any broker. The caller has checked the client's permission.
+    /// Returns the memory account to charge for receiving a message to a topic of any broker. The caller has
+    /// checked the client's permission.
     pub async fn payer_of_message(&self, topic: &TopicName) -> Payer {
-        // The publish itself reports policies that cannot be read.
+        // An error is ignored here, because the publish itself reports unreadable policies.
         let is_throttled = self.policies.of(topic).await.is_ok_and(|policies| {
             policies.publish_rate.is_limited()
                 || policies.resource_groups.iter().any(|group| group.publish.is_limited())
@@ -34,7 +36,7 @@ impl BrokerService {
         if !topic.is_limited() {
             return self.publish_budget.clone();
         }
-        // `domain://tenant/…`
+        // A topic's name has the form `domain://tenant/…`.
         let (tenant, budgets) = (topic.name().split('/').nth(2).unwrap_or_default(), &self.limited_budgets.0);
         if let Some(budget) = budgets.read().get(tenant) {
             return budget.clone();
@@ -42,7 +44,7 @@ impl BrokerService {
         let mut budgets = budgets.write();
         budgets
             .entry(tenant.to_owned())
-            .or_insert_with(|| ByteBudget::new(self.publish_budget.limit() / PART))
+            .or_insert_with(|| ByteBudget::new(self.publish_budget.limit() / TENANT_BUDGET_DIVISOR))
             .clone()
     }
 }

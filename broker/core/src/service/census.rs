@@ -1,4 +1,5 @@
-//! The gauges of every topic of this broker, in memory or not. A large census is used for a time that grows with its cost.
+//! Collects the gauges of every topic that this broker owns, loaded or not. A large census is cached for a
+//! time that is proportional to its size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,23 +12,27 @@ use magnetar_common::topic_name::TopicName;
 use super::BrokerService;
 use crate::namespace::is_heartbeat;
 
-/// A smaller census is made anew for each caller.
-const LARGE: usize = 2_000;
-/// For each topic: a few hundred times what it takes to count it.
-const KEPT: Duration = Duration::from_micros(100);
-/// For the active topics together. Of those that have not answered the gauges are a few seconds old.
-const PATIENCE: Duration = Duration::from_millis(50);
-const AT_A_TIME: usize = 64;
+/// Minimum number of topics for a census to be cached. A smaller census is recomputed for each caller.
+const CACHED_TOPICS_MIN: usize = 2_000;
+/// Cache lifetime of a census per topic that it contains. It is a few hundred times the cost of counting a
+/// topic.
+const TTL_PER_TOPIC: Duration = Duration::from_micros(100);
+/// Total timeout for refreshing the gauges of active topics. Topics that do not respond in time keep gauges
+/// that are a few seconds old.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
+const CONCURRENCY: usize = 64;
 
 #[derive(Default)]
 pub struct Census {
     pub topics: Vec<(TopicName, Gauges)>,
-    /// For each of them the number of its tenant: reading 100,000 names takes far longer than adding up their gauges.
+    /// The tenant number of each entry in `topics`. It is precomputed because parsing 100,000 names takes far
+    /// longer than summing their gauges.
     pub tenant_of: Vec<usize>,
     pub tenants: BTreeMap<String, usize>,
-    /// So many of them, at the front, are in memory.
+    /// Number of loaded topics. They come first in `topics`.
     pub loaded: usize,
-    /// Topics without figures: their last owner did not close them, and their turn to be opened has not come.
+    /// The topics without statistics: their last owner did not close them cleanly, and they have not been
+    /// reopened yet.
     pub unmeasured: Vec<TopicName>,
 }
 
@@ -40,12 +45,13 @@ impl Census {
     }
 }
 
-/// With the time until which it is used. Locked while the next one is made.
+/// The cached census and its expiry time. The lock is held while the next census is computed.
 #[derive(Default)]
-pub(super) struct Last(Arc<tokio::sync::Mutex<(Arc<Census>, Duration)>>);
+pub(super) struct CensusCache(Arc<tokio::sync::Mutex<(Arc<Census>, Duration)>>);
 
 impl BrokerService {
-    /// Loads no topic. `None`: the broker is stopping. Cancel-safe.
+    /// Returns the gauges of all topics that this broker owns, without loading any. Returns `None` if the
+    /// broker is stopping. Cancel-safe.
     pub async fn census(self: &Arc<Self>) -> Option<Arc<Census>> {
         let mut last = Arc::clone(&self.census.0).lock_owned().await;
         if self.clock.now() < last.1 {
@@ -59,18 +65,23 @@ impl BrokerService {
         });
         let (mut last, mut census, stale) = counting.await.ok()?;
         let ask = |(at, handle): (usize, Handle)| async move { (at, handle.gauges().await) };
-        let mut answers =
-            stream::iter(stale).map(ask).buffer_unordered(AT_A_TIME).take_until(self.clock.sleep(PATIENCE));
+        let mut answers = stream::iter(stale)
+            .map(ask)
+            .buffer_unordered(CONCURRENCY)
+            .take_until(self.clock.sleep(REFRESH_TIMEOUT));
         while let Some((at, answer)) = answers.next().await {
             census.topics[at].1 = answer.unwrap_or(census.topics[at].1);
         }
         let counted = census.topics.len() + census.unmeasured.len();
-        *last =
-            (Arc::new(census), self.clock.now() + KEPT * if counted < LARGE { 0 } else { counted as u32 });
+        *last = (
+            Arc::new(census),
+            self.clock.now() + TTL_PER_TOPIC * if counted < CACHED_TOPICS_MIN { 0 } else { counted as u32 },
+        );
         Some(Arc::clone(&last.0))
     }
 
-    /// Into the memory of the census before. Gives the topics that have newer gauges, with their places.
+    /// Refills `census`, reusing its allocations. Returns the topics whose gauges are outdated, each with its
+    /// index in the census.
     fn count(&self, census: &mut Census) -> Vec<(usize, Handle)> {
         let (now, mut stale) = (self.clock.now(), Vec::new());
         census.topics.clear();

@@ -1,4 +1,4 @@
-//! The open connections of all protocols.
+//! Tracks the open client connections of all protocols.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,43 +10,44 @@ use magnetar_broker_topic::ConnectionId;
 use magnetar_common::clock::SharedClock;
 use parking_lot::{Mutex, MutexGuard};
 
-/// One client's connection, whatever protocol it speaks.
+/// A client connection of any protocol.
 pub trait Connection: Send + Sync + 'static {
-    /// Ends it after what is queued has left.
+    /// Closes the connection after its queued data has been sent.
     fn close(&self);
 
-    /// Ends it at once.
+    /// Closes the connection immediately.
     fn abort(&self);
 
-    /// Asks the client for a sign of life, and ends the connection if there is none in time. True: it has ended.
-    fn is_gone<'a>(&'a self, clock: &'a SharedClock, patience: Duration) -> BoxFuture<'a, bool>;
+    /// Pings the client, and closes the connection if it does not respond within `timeout`. Returns true if
+    /// the connection is closed.
+    fn is_gone<'a>(&'a self, clock: &'a SharedClock, timeout: Duration) -> BoxFuture<'a, bool>;
 }
 
-type Open = HashMap<ConnectionId, Arc<dyn Connection>>;
+type OpenConnections = HashMap<ConnectionId, Arc<dyn Connection>>;
 
-/// Cheap to clone; all clones are the same list.
+/// The registry of open connections. Clones are cheap and share the same registry.
 #[derive(Clone, Default)]
 pub struct Connections(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     next: AtomicU64,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
 }
 
-/// Keeps a connection listed until dropped.
+/// A guard that keeps a connection in the registry until it is dropped.
 pub struct Registered {
     connections: Connections,
     id: ConnectionId,
 }
 
 impl Connections {
-    /// An id that no other connection of this process has or had.
+    /// Returns a connection id that is unique for the lifetime of the process.
     pub fn next_id(&self) -> ConnectionId {
         ConnectionId(self.0.next.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Connections accepted since the start.
+    /// Returns the number of connections accepted since the broker started.
     pub fn accepted(&self) -> u64 {
         self.0.next.load(Ordering::Relaxed)
     }
@@ -55,12 +56,12 @@ impl Connections {
         self.open().len()
     }
 
-    /// Every open connection, in no order.
+    /// Returns all open connections, in no particular order.
     pub fn all(&self) -> Vec<Arc<dyn Connection>> {
         self.open().values().cloned().collect()
     }
 
-    /// `None`: it has ended.
+    /// Returns the connection with this id, or `None` if it has closed.
     pub fn find(&self, id: ConnectionId) -> Option<Arc<dyn Connection>> {
         self.open().get(&id).cloned()
     }
@@ -70,7 +71,7 @@ impl Connections {
         Registered { connections: self.clone(), id }
     }
 
-    fn open(&self) -> MutexGuard<'_, Open> {
+    fn open(&self) -> MutexGuard<'_, OpenConnections> {
         self.0.open.lock()
     }
 }

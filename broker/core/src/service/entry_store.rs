@@ -19,20 +19,23 @@ use super::peers::topic_path;
 use crate::client::{BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use crate::namespace::Purpose;
 
-/// This subscription keeps the entries of a dead-letter topic; without one they would be deleted at once.
-const KEEPER: &str = "dead-letters";
+/// The subscription that retains the entries of a dead-letter topic. Without a subscription they would be
+/// deleted immediately.
+const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
 const STOPPING: &str = "the broker is stopping";
 
-/// Stores the dead letters of this broker's topics. Topics are given it before the service exists.
+/// The writer of dead letters for this broker's topics. It is created before the service, because topics need
+/// it when they are loaded.
 #[derive(Default)]
 pub struct EntryStore {
     service: OnceLock<Weak<BrokerService>>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<LetterQueues>,
 }
 
-/// The letters that wait for each topic. A topic is listed while a task writes to it. Each subscription limits its own letters.
-type Waiting = Mutex<HashMap<TopicName, Vec<Letter>>>;
+/// The queued dead letters for each destination topic. A topic has an entry while a task writes to it. Each
+/// subscription limits the number of its own queued letters.
+type LetterQueues = Mutex<HashMap<TopicName, Vec<Letter>>>;
 
 struct Letter {
     entry: Bytes,
@@ -40,7 +43,7 @@ struct Letter {
 }
 
 impl EntryStore {
-    /// Must be called once, before topics are opened.
+    /// Connects the store to the broker's service. Must be called once, before any topic is loaded.
     pub fn belongs_to(&self, service: &Arc<BrokerService>) {
         let _ = self.service.set(Arc::downgrade(service));
     }
@@ -60,28 +63,30 @@ impl StoreElsewhere for EntryStore {
     }
 }
 
-/// Writes a topic's letters in order until none waits. The producer is closed then, because it would keep the topic in use.
-async fn write_letters(service: Arc<BrokerService>, waiting: Arc<Waiting>, topic: TopicName) {
-    let mut writer = BatchWriter::new(&service, copy_options(Some(KEEPER)));
+/// Writes a topic's queued dead letters in order until the queue is empty. The producer is then closed,
+/// because it would keep the topic in use.
+async fn write_letters(service: Arc<BrokerService>, waiting: Arc<LetterQueues>, topic: TopicName) {
+    let mut writer = BatchWriter::new(&service, copy_options(Some(DEAD_LETTER_SUBSCRIPTION)));
     while let Some(letters) = take_letters(&waiting, &topic) {
         let entries = letters.iter().map(|letter| (topic.clone(), letter.entry.clone())).collect();
         let outcomes = writer.write_to_any_partition(entries).await;
         for (Letter { entry, reply }, outcome) in letters.into_iter().zip(outcomes) {
             let outcome = match outcome {
-                // The notes of a dead letter can make it larger than a client's message may be.
+                // The properties added to a dead letter can push it over the message size limit, so it is
+                // sent over HTTP instead.
                 Err(ClientError::TooLarge { .. }) => {
-                    service.store_entry(&topic, entry, Some(KEEPER)).await.map(drop)
+                    service.store_entry(&topic, entry, Some(DEAD_LETTER_SUBSCRIPTION)).await.map(drop)
                 }
                 other => other.map(drop).map_err(|error| error.to_string()),
             };
-            // The letter's topic may have been closed.
+            // The dead letter's source topic may have been closed.
             let _ = reply.send(outcome);
         }
     }
     writer.close().await;
 }
 
-fn take_letters(waiting: &Waiting, topic: &TopicName) -> Option<Vec<Letter>> {
+fn take_letters(waiting: &LetterQueues, topic: &TopicName) -> Option<Vec<Letter>> {
     let mut waiting = waiting.lock();
     let letters = std::mem::take(waiting.get_mut(topic)?);
     if letters.is_empty() {
@@ -98,11 +103,13 @@ fn copy_options(subscription: Option<&str>) -> ProducerOptions {
 }
 
 impl BrokerService {
-    /// Stores one entry in a topic of any broker, and returns its position as `ledger:entry` once it is durable. A partitioned
-    /// topic gets it in one partition. A missing topic is created if its namespace allows auto-creation. A missing `subscription`
-    /// is created first. After an error or a cancellation the entry may be stored.
+    /// Stores one entry in a topic of any broker, and returns its position as `ledger:entry` once it is
+    /// durable. For a partitioned topic, the entry goes to one partition. A missing topic is created if its
+    /// namespace allows auto-creation, and a missing `subscription` is created first. After an error or a
+    /// cancellation the entry may still have been stored.
     ///
-    /// Another broker gets the entry in one HTTP call, which accepts larger entries than the relay does.
+    /// The entry is sent to another broker in one HTTP call, which accepts larger entries than the relay
+    /// does.
     pub async fn store_entry(
         &self,
         topic: &TopicName,
@@ -124,7 +131,10 @@ impl BrokerService {
             self.call_broker(&owner, Method::PUT, &path, entry).await.map_err(|error| error.to_string())?;
         match answer.status {
             200..300 => Ok(String::from_utf8_lossy(&answer.body).into_owned()),
-            status => Err(format!("{status} {}", String::from_utf8_lossy(&answer.body))),
+            status => Err(format!(
+                "the topic's broker responded with status {status}: {}",
+                String::from_utf8_lossy(&answer.body)
+            )),
         }
     }
 
@@ -151,6 +161,8 @@ impl BrokerService {
             }
         };
         let position = stored.await.map_err(|error| error.to_string())?.position;
-        position.map(|position| position.to_string()).ok_or_else(|| "the topic has this entry already".into())
+        position
+            .map(|position| position.to_string())
+            .ok_or_else(|| "the topic discarded the entry as a duplicate".into())
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the leader for this broker's part of the rates of resource groups, which hold in the whole cluster.
+//! Fetches this broker's share of the resource groups' cluster-wide rate limits from the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use super::BrokerService;
 use crate::balance::{BrokerRecord, Parts};
 use crate::namespace::{Cluster, StoreError};
 
-/// Between two tellings.
-const EVERY: Duration = Duration::from_secs(5);
+/// Interval between usage reports to the leader.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs until `stop` is given. As long as the leader does not answer, a broker keeps what it had.
+/// Periodically reports this broker's usage to the leader and applies the returned shares, until `stop` is
+/// signalled. The broker keeps its current shares while the leader is unreachable.
 pub async fn share(
     service: Arc<BrokerService>,
     cluster: Arc<Cluster>,
@@ -25,20 +26,23 @@ pub async fn share(
     loop {
         tokio::select! {
             () = stop.given() => return,
-            () = service.clock.sleep(EVERY) => {}
+            () = service.clock.sleep(REPORT_INTERVAL) => {}
         }
         let used = groups.used(service.clock.now());
         if used.is_empty() {
             continue;
         }
-        match ask(&service, &cluster, used).await {
+        match fetch_shares(&service, &cluster, used).await {
             Ok(parts) => groups.set_parts(&parts, service.clock.now()),
-            Err(error) => tracing::debug!(%error, "ask for a part of the rates of resource groups"),
+            Err(error) => {
+                tracing::debug!(%error, "could not fetch this broker's share of the resource group rates from the leader; keeping \
+                 the current share")
+            }
         }
     }
 }
 
-async fn ask(
+async fn fetch_shares(
     service: &BrokerService,
     cluster: &Cluster,
     used: BTreeMap<String, Parts>,

@@ -1,4 +1,4 @@
-//! Unloads topics without clients: a broker can own far more topics than it holds.
+//! Unloads topics that have no clients, so that a broker can own far more topics than fit in memory.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,25 +11,28 @@ use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
 
-/// A topic leaves after two looks in a row at which it had no producer and no consumer.
-const LOOKS: u32 = 2;
-/// Topics asked or closed at a time.
-const AT_A_TIME: usize = 16;
+/// Number of checks per idle period. A topic is unloaded when two consecutive checks find no producer and no
+/// consumer.
+const IDLE_CHECKS: u32 = 2;
+/// Maximum number of topics that are checked or unloaded concurrently.
+const CONCURRENCY: usize = 16;
 
-/// Runs until `stop` is given. A client that comes back loads its topic anew.
+/// Unloads topics that have had no clients for about `idle`, until `stop` is signalled. A topic is loaded
+/// again when a client returns.
 pub async fn drop_idle_topics(service: Arc<BrokerService>, stop: Signal, idle: Duration) {
     let mut idle_before = HashSet::new();
     loop {
         tokio::select! {
             () = stop.given() => return,
-            () = service.clock.sleep(idle / LOOKS) => {}
+            () = service.clock.sleep(idle / IDLE_CHECKS) => {}
         }
-        idle_before = look(&service, &idle_before).await;
+        idle_before = unload_idle(&service, &idle_before).await;
     }
 }
 
-/// Closes what was idle before and is still; gives what is idle for the first time.
-async fn look(service: &BrokerService, idle_before: &HashSet<TopicName>) -> HashSet<TopicName> {
+/// Unloads the topics that were idle at the previous check and still are. Returns the topics that are newly
+/// idle.
+async fn unload_idle(service: &BrokerService, idle_before: &HashSet<TopicName>) -> HashSet<TopicName> {
     let idle = |handle: Handle| async move {
         let stats = handle.stats().await.ok()?;
         let used = !stats.publishers.is_empty()
@@ -37,18 +40,20 @@ async fn look(service: &BrokerService, idle_before: &HashSet<TopicName>) -> Hash
             || stats.subscriptions.values().any(|subscription| !subscription.consumers.is_empty());
         handle.name().parse::<TopicName>().ok().filter(|_| !used)
     };
-    let found = stream::iter(service.topics.loaded()).map(idle).buffer_unordered(AT_A_TIME);
+    let found = stream::iter(service.topics.loaded()).map(idle).buffer_unordered(CONCURRENCY);
     let found: HashSet<TopicName> = found.filter_map(|idle| async { idle }).collect().await;
     let (leaving, idle_now): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|topic| idle_before.contains(topic));
     let unload = |topic: TopicName| async move {
         match service.topics.unload_unused(&topic).await {
-            Ok(true) => tracing::debug!(%topic, "nobody uses this topic; it leaves memory"),
-            // A client has come meanwhile.
+            Ok(true) => tracing::debug!(%topic, "unloaded an idle topic"),
+            // A client has connected in the meantime.
             Ok(false) => {}
-            Err(error) => tracing::warn!(%topic, %error, "unload an idle topic"),
+            Err(error) => {
+                tracing::warn!(%topic, %error, "could not unload an idle topic cleanly; a later check retries if it is still loaded")
+            }
         }
     };
-    stream::iter(leaving).for_each_concurrent(AT_A_TIME, unload).await;
+    stream::iter(leaving).for_each_concurrent(CONCURRENCY, unload).await;
     idle_now.into_iter().collect()
 }

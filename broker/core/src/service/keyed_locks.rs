@@ -1,4 +1,4 @@
-//! One asynchronous lock for each key that is in use.
+//! Provides one asynchronous lock for each key that is in use.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-/// A lock and its value exist only while a task holds the lock or waits for it.
+/// A map of asynchronous locks. A lock and its value exist only while a task holds the lock or waits for it.
 pub struct KeyedLocks<K, V>(Mutex<HashMap<K, Weak<AsyncMutex<V>>>>);
 
 impl<K, V> Default for KeyedLocks<K, V> {
@@ -17,7 +17,7 @@ impl<K, V> Default for KeyedLocks<K, V> {
 }
 
 impl<K: Eq + Hash + Clone, V: Default> KeyedLocks<K, V> {
-    /// Tasks get the lock in the order of their calls. Cancel-safe.
+    /// Acquires the lock for a key. Tasks acquire it in the order of their calls. Cancel-safe.
     pub async fn lock(&self, key: &K) -> OwnedMutexGuard<V> {
         let lock = {
             let mut locks = self.0.lock();

@@ -1,7 +1,8 @@
-//! Lists of a namespace's topics, within bounds: a request of a few bytes can ask for megabytes.
+//! Bounds the cost of listing a namespace's topics, because a request of a few bytes can produce megabytes.
 //!
-//! The lists of one tenant are made in turns, at a lower priority than messages, and a long one is followed by a rest. Requests
-//! that waited together share one reading of the records. No tenant waits for another.
+//! Each tenant's listings run one at a time, at a lower priority than messages, and a long listing is
+//! followed by a pause. Requests that waited together share one read of the records. Tenants never wait for
+//! each other.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,65 +19,69 @@ use parking_lot::Mutex;
 use super::BrokerService;
 use crate::namespace::{NamespaceStore, StoreError};
 
-/// For a turn: less than clients wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(25);
-/// From so many topics on a list is followed by a rest.
-const LONG: u32 = 1_000;
-/// The rest for each topic: some twenty times what it takes to write its name.
-const REST: Duration = Duration::from_micros(2);
-/// Reading a name from the records takes so many times as long.
-const READING: u32 = 8;
-/// Of the lists that one tenant's clients have not taken yet.
+/// Maximum time that a listing waits in its tenant's queue. It is shorter than the clients' request timeout.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(25);
+/// Minimum number of topics for a listing to be followed by a pause.
+const THROTTLED_TOPICS_MIN: u32 = 1_000;
+/// The pause per listed topic, which is about twenty times the cost of encoding its name.
+const PAUSE_PER_TOPIC: Duration = Duration::from_micros(2);
+/// The factor by which the pause grows if the names were read from the metadata store rather than reused.
+const READ_COST_FACTOR: u32 = 8;
+/// Maximum total size of the responses that one tenant's clients have not read yet.
 const UNREAD_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
-    #[error("too many clients of this tenant list topics at once; try again, and list less often")]
+    #[error(
+        "too many topic listings are in progress for this tenant; retry later, and list topics less often"
+    )]
     Busy,
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// The tenants that have a list under way.
+/// The listing state of each tenant that has a listing in progress.
 #[derive(Default)]
 pub(super) struct Listings(Mutex<HashMap<String, Weak<Tenant>>>);
 
 struct Tenant {
-    /// Locked for a turn.
-    last: Arc<tokio::sync::Mutex<Option<Reading>>>,
-    /// Readings begun.
+    /// The tenant's latest read of a topic list. The lock serializes the tenant's listings.
+    last: Arc<tokio::sync::Mutex<Option<TopicSnapshot>>>,
+    /// Number of metadata reads that have started.
     readings: AtomicU64,
     unread: ByteBudget,
 }
 
-struct Reading {
+struct TopicSnapshot {
     number: u64,
     namespace: NamespaceName,
     topics: Vec<TopicName>,
 }
 
-/// Counts against its tenant until it has left.
-struct Answer {
+/// An encoded topic list, which counts against its tenant's budget until it has been sent.
+struct EncodedList {
     bytes: Vec<u8>,
     _ticket: Ticket,
     _tenant: Arc<Tenant>,
 }
 
-impl AsRef<[u8]> for Answer {
+impl AsRef<[u8]> for EncodedList {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 impl BrokerService {
-    /// What `encode` makes of the namespace's persistent topics, sorted, as they were at some moment after this call. Cancel-safe.
+    /// Returns the result of applying `encode` to the namespace's sorted persistent topics. The list is read
+    /// after this call starts, so it is never stale. Cancel-safe.
     pub async fn list_topics(
         &self,
         namespace: &NamespaceName,
         encode: impl FnOnce(&[TopicName]) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, ListError> {
         let tenant = self.listings.of(namespace.tenant());
-        let (fresh_from, mut too_late) = (tenant.readings.load(Ordering::SeqCst), self.clock.sleep(PATIENCE));
+        let (fresh_from, mut too_late) =
+            (tenant.readings.load(Ordering::SeqCst), self.clock.sleep(QUEUE_TIMEOUT));
         let mut last = tokio::select! {
             biased;
             last = Arc::clone(&tenant.last).lock_owned() => last,
@@ -84,13 +89,14 @@ impl BrokerService {
         };
         let (store, clock, namespace) = (self.store.clone(), Arc::clone(&self.clock), namespace.clone());
         let (answer, answered) = tokio::sync::oneshot::channel();
-        // The turn and its rest go on when the caller leaves, or leaving would be a way around them.
+        // The listing and its pause run in their own task, so that a client cannot bypass the throttling by
+        // disconnecting.
         tokio::spawn(async move {
             let (before, counting) = (last.take(), Arc::clone(&tenant));
             let reading = tokio::task::spawn_blocking(move || {
                 match before.filter(|last| last.number >= fresh_from && last.namespace == namespace) {
                     Some(reading) => Ok((reading, 1)),
-                    None => counting.read(&store, namespace).map(|reading| (reading, READING)),
+                    None => counting.read(&store, namespace).map(|reading| (reading, READ_COST_FACTOR)),
                 }
             });
             let (reading, weight) = match reading.await {
@@ -107,12 +113,12 @@ impl BrokerService {
             let _ = answer.send(tokio::select! {
                 biased;
                 _ticket = tenant.unread.acquire(bytes.capacity()) => {
-                    Ok(Bytes::from_owner(Answer { bytes, _ticket, _tenant: Arc::clone(&tenant) }))
+                    Ok(Bytes::from_owner(EncodedList { bytes, _ticket, _tenant: Arc::clone(&tenant) }))
                 }
                 () = too_late => Err(ListError::Busy),
             });
-            if count >= LONG {
-                clock.sleep(REST * count * weight).await;
+            if count >= THROTTLED_TOPICS_MIN {
+                clock.sleep(PAUSE_PER_TOPIC * count * weight).await;
             }
         });
         answered.await.unwrap_or(Err(ListError::Busy))
@@ -133,10 +139,10 @@ impl Listings {
 }
 
 impl Tenant {
-    /// Blocks: most of it is parsing and sorting names.
-    fn read(&self, store: &NamespaceStore, namespace: NamespaceName) -> Result<Reading, StoreError> {
+    /// Reads a namespace's topic list. The call blocks its thread, mostly to parse and sort names.
+    fn read(&self, store: &NamespaceStore, namespace: NamespaceName) -> Result<TopicSnapshot, StoreError> {
         let number = self.readings.fetch_add(1, Ordering::SeqCst);
         let topics = tokio::runtime::Handle::current().block_on(store.topics(&namespace))?;
-        Ok(Reading { number, namespace, topics })
+        Ok(TopicSnapshot { number, namespace, topics })
     }
 }

@@ -1,4 +1,4 @@
-//! Opens topics over ledgers, for the registry.
+//! Loads topics from their managed ledgers on behalf of the topic registry.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use magnetar_broker_log::trouble::Trouble;
 use magnetar_broker_topic::{Handle, TopicEnv, TopicError};
 use magnetar_common::topic_name::TopicName;
 
-use crate::namespace::{LoadTopic, Purpose, tell_policies};
+use crate::namespace::{LoadTopic, Purpose, refresh_policies};
 
-/// Their clients try again.
-static UNLOADED: Trouble = Trouble::new("load topics");
+/// The rate-limited log for failed topic loads. The topics' clients retry by themselves.
+static LOAD_FAILURES: Trouble = Trouble::new("load topics");
 
-/// Opens topics over ledgers.
+/// The topic loader that stores topics in BookKeeper ledgers.
 pub struct Loader(pub TopicEnv);
 
 impl LoadTopic for Loader {
@@ -32,25 +32,26 @@ impl LoadTopic for Loader {
         async move {
             let opened = magnetar_broker_topic::open_if(env, topic.clone(), purpose, conditions).await;
             match &opened {
-                Ok(_) => UNLOADED.worked(),
+                Ok(_) => LOAD_FAILURES.worked(),
                 Err(TopicError::NotFound) => {}
-                Err(error) => UNLOADED.failed(clock.now(), topic.as_str(), error),
+                Err(error) => LOAD_FAILURES.failed(clock.now(), topic.as_str(), error),
             }
             opened
         }
         .boxed()
     }
 
-    /// Reads the policies again: a change since the first read was not told to the topic, which was not in the registry yet.
+    /// Rereads the topic's policies, because it missed any change that happened before it was added to the
+    /// registry.
     fn loaded(&self, topic: TopicName, handle: Handle) -> BoxFuture<'static, ()> {
         let (policies, clock) = (Arc::clone(&self.0.policies), self.0.environment.clock.clone());
         async move {
             match policies.of(&topic).await {
                 Ok(policies) => handle.set_policies(policies),
-                // In a task: those who wait for the topic need not wait for this.
+                // The retry runs in its own task, so that callers waiting for the topic are not delayed.
                 Err(error) => {
-                    tracing::warn!(%topic, %error, "read the policies again");
-                    tokio::spawn(async move { tell_policies(&handle, &topic, &*policies, &clock).await });
+                    tracing::warn!(%topic, %error, "could not reread the policies of a newly loaded topic; retrying in the background");
+                    tokio::spawn(async move { refresh_policies(&handle, &topic, &*policies, &clock).await });
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! Lookups: the broker of a topic, or a peer cluster that serves its namespace. A limited number is answered at a time.
+//! Serves topic lookups, which return a topic's broker or the peer cluster that serves its namespace. The
+//! number of concurrent lookups is limited.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,14 +10,14 @@ use serde_json::Value;
 use super::BrokerService;
 use crate::namespace::{Asked, LOOKUPS, Located, Owner, StoreError};
 
-/// As in Pulsar.
+/// Default limit on concurrent lookups, which is the same as Pulsar's.
 const LOOKUPS_MAX: usize = 50_000;
 
-/// Those that are being answered.
+/// Number of lookups in progress.
 #[derive(Default)]
 pub(crate) struct Lookups(AtomicUsize);
 
-/// One that is being answered, until it is dropped.
+/// A guard that counts one lookup as in progress until it is dropped.
 pub struct Lookup<'a>(&'a Lookups);
 
 impl Drop for Lookup<'_> {
@@ -26,7 +27,7 @@ impl Drop for Lookup<'_> {
 }
 
 impl BrokerService {
-    /// `None`: there are too many already.
+    /// Reserves a slot for a lookup. Returns `None` if the limit on concurrent lookups is reached.
     pub async fn begin_lookup(&self) -> Result<Option<Lookup<'_>>, StoreError> {
         let max = self.store.broker_settings().await?.limit(LOOKUPS).unwrap_or(LOOKUPS_MAX);
         let before = self.lookups.0.fetch_add(1, Ordering::Relaxed);
@@ -34,28 +35,30 @@ impl BrokerService {
         Ok((before < max).then_some(lookup))
     }
 
-    /// Who serves the topic, in this cluster or in a peer of it.
-    pub async fn locate(&self, topic: &TopicName, asked: Asked<'_>) -> Result<Located, StoreError> {
+    /// Looks up the broker that serves the topic, in this cluster or in a peer cluster.
+    pub async fn locate(&self, topic: &TopicName, options: Asked<'_>) -> Result<Located, StoreError> {
         match self.in_peer(topic).await? {
             Some(broker) => Ok(Located::Ask { broker, authoritative: false }),
-            None => self.ownership.locate(topic, asked).await,
+            None => self.ownership.locate(topic, options).await,
         }
     }
 
-    /// The clusters that may serve namespaces instead of this one.
+    /// Returns this cluster's peer clusters, to which lookups may be redirected.
     async fn peers(&self) -> Result<Vec<String>, StoreError> {
         let own = self.store.cluster(&self.config.cluster).await?.unwrap_or_default();
         let peers = own.others.get("peerClusterNames").and_then(Value::as_array);
         Ok(peers.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect())
     }
 
-    /// The broker that serves a topic, once one does; `None` if none can now.
+    /// Returns the broker that serves a topic, and has its bundle assigned first if necessary. Returns `None`
+    /// if no broker can serve the topic now.
     pub async fn serving(&self, topic: &TopicName) -> Option<Owner> {
         let (broker, authoritative) = match self.ownership.locate(topic, Asked::default()).await.ok()? {
             Located::Serves(broker) => return Some(broker),
             Located::Ask { broker, authoritative } => (broker, authoritative),
         };
-        // The broker that is to have the bundle claims it when it is asked, as by a client.
+        // The chosen broker claims the bundle when it receives a lookup, so one is sent as a client would
+        // send it.
         let (namespace, local) = (topic.namespace(), encode(topic.local()));
         let scheme = topic.scheme();
         let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative={authoritative}");
@@ -70,7 +73,8 @@ impl BrokerService {
         })
     }
 
-    /// A namespace that names other clusters and not this one is served by the first of them that is a peer.
+    /// Returns the peer cluster that serves the topic's namespace, if the namespace's clusters exclude this
+    /// one. The first listed cluster that is a peer is chosen.
     async fn in_peer(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
         let clusters = self.policies.clusters(topic.namespace()).await?;
         if clusters.is_empty() || clusters.contains(&self.config.cluster) {

@@ -1,7 +1,8 @@
-//! What a broker serves from: records, policies, topics, and the way to the other brokers of its cluster.
+//! Holds a broker's shared state: metadata records, policies, loaded topics, and the clients for other
+//! brokers.
 //!
-//! The protocols and the admin API work on one [`BrokerService`], which `magnetar-broker` puts together. This module must never
-//! know a protocol's commands or requests.
+//! The protocol handlers and the admin API share one [`BrokerService`], which `magnetar-broker` assembles.
+//! This module must never depend on a protocol's commands or requests.
 
 pub mod balancing;
 mod budgets;
@@ -56,27 +57,27 @@ use crate::session::RequestMemory;
 use crate::unloaded::Unloaded;
 use crate::{controller, protocol};
 
-/// What all fronts of a broker share.
+/// The state that all protocol handlers of a broker share.
 pub struct BrokerService {
     pub config: BrokerConfig,
-    /// Clusters, tenants, namespaces, partitioned topics.
+    /// The records of clusters, tenants, namespaces and partitioned topics.
     pub store: NamespaceStore,
     pub schemas: SchemaRegistry,
     pub policies: Arc<PolicyCache>,
-    /// The topics in memory, and the way to load others.
+    /// The registry that holds the loaded topics and loads others on demand.
     pub topics: Arc<TopicRegistry>,
-    /// Figures of the topics that this broker owns and does not hold in memory.
+    /// The statistics of the topics that this broker owns but has not loaded.
     pub unloaded: Arc<Unloaded>,
-    /// Lists of topics for clients that watch them.
+    /// The topic lists for clients that watch a namespace.
     pub feeds: Arc<TopicFeeds>,
     pub ownership: Arc<dyn Ownership>,
-    /// This broker's part in a cluster; `None` where it is the only one.
+    /// This broker's cluster membership, or `None` for a standalone broker.
     pub cluster: Option<Arc<Cluster>>,
     pub access: Access,
-    /// For calls to other brokers.
+    /// The client for calls to other brokers.
     pub peers: peers::PeerClient,
     pub environment: Environment,
-    /// The addresses that clients and tools are told.
+    /// The addresses that this broker advertises to clients and tools.
     pub advertised: Owner,
     pub connections: Connections,
     lookups: lookups::Lookups,
@@ -84,15 +85,16 @@ pub struct BrokerService {
     pub searches: searches::Searches,
     /// The connections to the topics of other brokers.
     pub(crate) relay: Relay,
-    census: census::Last,
+    census: census::CensusCache,
     /// Every wire protocol of the broker, with or without a port.
     pub protocols: Vec<Arc<dyn protocol::Protocol>>,
     pub scalable: controller::Scalable,
-    /// For questions to bookies about themselves.
+    /// The ledger client, used to query bookies for their status.
     pub ledgers: Option<magnetar_ledger::Client>,
-    /// For the leader: which broker has which part of resource groups' rates.
+    /// The brokers' shares of the resource groups' rate limits. Only the leader uses this field.
     shares: Mutex<Shares>,
-    /// Bytes of messages received and not yet durable, over all topics without a rate.
+    /// The memory budget for messages that were received but are not yet durable. All topics without a
+    /// publish rate limit share it.
     pub publish_budget: ByteBudget,
     limited_budgets: budgets::LimitedBudgets,
     /// The memory of large requests that are being received or handled.
@@ -108,7 +110,8 @@ pub struct BrokerService {
 }
 
 impl BrokerService {
-    /// Over any way to load topics. Without a `cluster` it is the only broker.
+    /// Creates the service with the given topic loader. Without a `cluster`, the broker is standalone and
+    /// serves every topic.
     pub fn new(
         config: BrokerConfig,
         metadata: SharedMetadata,
@@ -165,7 +168,7 @@ impl BrokerService {
         }
     }
 
-    /// The only broker of its cluster, without its ports.
+    /// Creates a standalone broker service for tests, without binding any port.
     #[cfg(any(test, feature = "testing"))]
     pub fn alone(
         config: BrokerConfig,
@@ -178,27 +181,29 @@ impl BrokerService {
         Self::new(config, metadata, policies, environment, advertised, loader, None, None, None)
     }
 
-    /// Whether a first consumer creates its subscription.
+    /// Returns whether a consumer may auto-create a missing subscription on the topic.
     pub async fn may_create_subscription(&self, topic: &TopicName) -> Result<bool, StoreError> {
         let policies = self.policies.of(topic).await?;
         Ok(policies.creates_subscriptions.unwrap_or(self.config.auto_create_subscriptions))
     }
 
-    /// Whether the topic has a schema, and its policies want producers to have one.
+    /// Returns whether the topic has a schema and its policies require producers to have one.
     pub(crate) async fn enforces_schema(&self, topic: &TopicName) -> Result<bool, StoreError> {
         let is_enforced = self.policies.schema_rule(topic).await?.enforced;
         Ok(is_enforced
             && self.schemas.latest(topic).await?.is_some_and(|(_, latest)| !is_of_bytes(&latest.schema)))
     }
 
-    /// For the leader: takes which part of resource groups' rates a broker uses, and gives the part that it may use.
+    /// Records, on the leader, the fraction of each resource group's rates that a broker uses, and returns
+    /// the fractions that it may use.
     pub fn divide_rates(&self, broker: &str, used: BTreeMap<String, Parts>) -> BTreeMap<String, Parts> {
         let mut shares = self.shares.lock();
         shares.tell(self.clock.now(), broker, used)
     }
 }
 
-/// The records of the broker's cluster, with what the broker was started with as defaults of policies.
+/// Creates the namespace store for the broker's cluster, with the broker's startup settings as policy
+/// defaults.
 pub fn policy_store(config: &BrokerConfig, metadata: &SharedMetadata) -> NamespaceStore {
     let creates = [
         ("allowAutoTopicCreation", config.auto_create_topics),

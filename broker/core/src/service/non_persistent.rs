@@ -1,4 +1,5 @@
-//! Non-persistent topics of a namespace: they are stored nowhere, so each broker is asked for those that it has.
+//! Lists a namespace's non-persistent topics. They have no metadata records, so every broker is asked for the
+//! ones that it has loaded.
 
 use std::io;
 use std::time::Duration;
@@ -11,18 +12,19 @@ use super::BrokerService;
 use super::peers::Unreachable;
 use crate::balance::BrokerRecord;
 
-/// For one broker's answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Timeout for one broker's topic list.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Brokers asked at a time.
-const AT_A_TIME: usize = 16;
+/// Maximum number of brokers that are queried concurrently.
+const CONCURRENCY: usize = 16;
 
-/// In the query of `…/topics`: of this broker alone. Older brokers do not know it, and answer so anyway.
+/// The query parameter that restricts a request such as `…/topics` to the receiving broker. Older brokers
+/// ignore it, and list only their own topics anyway.
 pub const THIS_BROKER: &str = "here";
 
 impl BrokerService {
-    /// Those in use on any broker, sorted. An error if a live broker does not tell its own: a client takes a topic that is missing
-    /// in the list for deleted.
+    /// Returns the namespace's non-persistent topics that are in use on any broker, sorted. Fails if a live
+    /// broker does not respond, because clients treat a topic that is missing from the list as deleted.
     #[magnetar_common::boxed]
     pub async fn non_persistent_topics(
         &self,
@@ -34,7 +36,7 @@ impl BrokerService {
             others.retain(|broker| broker.broker_id != cluster.id());
             let lists: Vec<Vec<TopicName>> = stream::iter(others)
                 .map(|broker| self.ask_for_non_persistent(broker, namespace))
-                .buffer_unordered(AT_A_TIME)
+                .buffer_unordered(CONCURRENCY)
                 .try_collect()
                 .await?;
             topics.extend(lists.into_iter().flatten());
@@ -44,7 +46,7 @@ impl BrokerService {
         Ok(topics)
     }
 
-    /// Those in use on this broker, sorted.
+    /// Returns the namespace's non-persistent topics that are in use on this broker, sorted.
     pub fn own_non_persistent_topics(&self, namespace: &NamespaceName) -> Vec<TopicName> {
         let mut topics = self.topics.loaded_or_loading_of(namespace);
         topics.retain(|topic| topic.domain() == Domain::NonPersistent);
@@ -61,16 +63,20 @@ impl BrokerService {
         let addresses = broker.addresses();
         let answer = tokio::select! {
             answer = self.peers.call(&addresses, Method::GET, &path, "") => answer,
-            () = self.clock.sleep(ANSWER_MAX) => Err(io::ErrorKind::TimedOut.into()),
+            () = self.clock.sleep(LIST_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         };
         let names = match answer {
-            // Its process has ended, and these topics with it, though its lease has not.
+            // The broker's process has exited and its non-persistent topics are gone, although its lease has
+            // not expired yet.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(Vec::new()),
             Err(error) => Err(error.to_string()),
             Ok(answer) => answer.json::<Vec<String>>(),
         };
         let names = names.map_err(|reason| {
-            Unreachable(format!("broker {} does not tell its topics: {reason}; try again", broker.broker_id))
+            Unreachable(format!(
+                "could not list the non-persistent topics of broker {}: {reason}; retry the request",
+                broker.broker_id
+            ))
         })?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }

@@ -9,7 +9,8 @@ use magnetar_common::topic_name::{Domain, Form, TopicName};
 use super::{BrokerService, KeyedLocks};
 use crate::protocol::GroupsError;
 
-/// After this time a subscribe request goes on with the usage that the topic knew before.
+/// Timeout for counting a topic's consumer groups. After it, a subscribe request proceeds with the topic's
+/// previous count.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The latest count for each topic that is being counted, so that requests which arrive together share one.
@@ -22,8 +23,9 @@ pub(super) struct Count {
 }
 
 impl BrokerService {
-    /// Reports the outside usage to a topic that limits its consumers or subscriptions. A protocol calls this before it subscribes
-    /// or creates a subscription. An unavailable coordinator does not keep the topic's own consumers out.
+    /// Counts a topic's consumer groups in other protocols and reports the result to the topic, if it limits
+    /// its consumers or subscriptions. A protocol calls this before it subscribes or creates a subscription.
+    /// An unavailable coordinator does not block the topic's own consumers.
     pub async fn count_outside_consumers(self: &Arc<Self>, topic: &TopicName, handle: &Handle) {
         if topic.domain() != Domain::Persistent || topic.form() != Form::Regular {
             return;
@@ -43,7 +45,8 @@ impl BrokerService {
         }
     }
 
-    /// Returns `None` for a topic without limits.
+    /// Returns the subscriptions and consumers that protocols keep outside the topic, or `None` if the topic
+    /// has no limits.
     async fn outside_usage(
         self: &Arc<Self>,
         topic: &TopicName,

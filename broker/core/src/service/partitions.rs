@@ -1,5 +1,5 @@
-//! Partitions are added and inspected, wherever they are served. New ones must have the topic's durable subscriptions before
-//! messages are published to them.
+//! Adds and inspects partitions, on whichever broker serves them. New partitions must have the topic's
+//! durable subscriptions before messages are published to them.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +15,26 @@ use super::BrokerService;
 use super::peers::{PeerAnswer, Unreachable, topic_path};
 use crate::namespace::{LoadError, StoreError};
 
-/// Topics that one call works on at the same time: enough to hide the latency of a ledger, few enough that a call over
-/// a thousand partitions leaves the bookies to others.
+/// Maximum number of topics that one operation works on concurrently. It is high enough to hide ledger
+/// latency, and low enough that an operation on a thousand partitions does not monopolize the bookies.
 pub const TOPICS_AT_A_TIME: usize = 16;
 
-/// Why a change did not come to its end. It can be repeated.
+/// The reason why an operation that spans several brokers did not complete. The operation can be retried.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     #[error(transparent)]
     Here(#[from] LoadError),
     #[error(transparent)]
     Unreachable(#[from] Unreachable),
-    #[error("another broker answers {} {}", .0.status, String::from_utf8_lossy(&.0.body))]
+    #[error("another broker responded with status {}: {}", .0.status, String::from_utf8_lossy(&.0.body))]
     Refused(PeerAnswer),
-    #[error("the answer of a partition or segment cannot be understood: {0}")]
+    #[error("could not decode the response for a partition or segment: {0}")]
     Stats(#[from] serde_json::Error),
 }
 
 impl ChangeError {
-    /// Whether a topic was not, or no more, where it was looked for.
+    /// Returns whether the request reached a broker that does not serve the topic at the moment, so that a
+    /// new lookup may help.
     pub(crate) fn has_moved(&self) -> bool {
         match self {
             ChangeError::Here(error) => {
@@ -83,7 +84,8 @@ struct Subscription {
     subscription_properties: BTreeMap<String, String>,
 }
 
-/// Raises the number of partitions. New ones get the durable subscriptions of partition 0, each from its beginning.
+/// Increases a topic's number of partitions. Each new partition gets the durable subscriptions of partition
+/// 0, starting at its earliest position.
 #[magnetar_common::boxed]
 pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
     let partitions_max = service.config.max_partitions;
@@ -95,7 +97,7 @@ pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -
     Ok(service.store.grow_partitions(topic, partitions, partitions_max).await?)
 }
 
-/// Creates those of the partitions that are not there, with what partition 0 has.
+/// Creates the topic's missing partitions, each with the durable subscriptions of partition 0.
 #[magnetar_common::boxed]
 pub async fn create_missed(
     service: &BrokerService,

@@ -1,4 +1,5 @@
-//! Calls to the HTTP ports of the cluster's other brokers, for operations that only the owner of a topic or a bundle can do.
+//! Calls the HTTP ports of the cluster's other brokers, for operations that only the owner of a topic or a
+//! bundle can perform.
 
 mod connector;
 #[cfg(test)]
@@ -35,27 +36,31 @@ use crate::namespace::{Asked, HandOver, Located, Owner, Peers, StoreError};
 /// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An idle connection is closed after this time, which is shorter than the idle timeouts of common firewalls and proxies.
+/// Timeout after which an idle connection is closed. It is shorter than the idle timeouts of common firewalls
+/// and proxies.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The number of idle connections to one broker. It covers a call that fans out to the partitions of a topic.
+/// Maximum number of idle connections to one broker. It covers a call that fans out to the partitions of a
+/// topic.
 const IDLE_CONNECTIONS_MAX: usize = 16;
 
 pub(crate) const TLS_MISMATCH: &str =
-    "one of the two brokers uses no TLS: give all a --tls-cert, then --tls-ca";
+    "only one of the two brokers uses TLS; set --tls-cert on all brokers first, and then --tls-ca";
 
-/// Statistics of a topic with many clients.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a response body. The statistics of a topic with many clients must fit.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// Brokers that one call is sent through; one names the next only while bundles move.
+/// Maximum number of brokers that one call is redirected through. Redirect chains occur only while bundles
+/// move.
 pub const REDIRECTS_MAX: usize = 5;
 
-/// Another broker did not answer. The text says what to do.
+/// The error for a call to another broker that got no usable response. The message includes advice for the
+/// user.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Unreachable(pub(crate) String);
 
-/// Another broker's answer.
+/// Another broker's HTTP response.
 #[derive(Debug)]
 pub struct PeerAnswer {
     pub status: u16,
@@ -68,19 +73,23 @@ impl PeerAnswer {
         (200..300).contains(&self.status)
     }
 
-    /// The body of a success; otherwise the reason why there is none.
+    /// Parses the body of a 200 response as JSON. For any other status, returns an error with the status and
+    /// the body.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
         match self.status {
             200 => serde_json::from_slice(&self.body).map_err(|error| error.to_string()),
-            status => Err(format!("it answers {status} {}", String::from_utf8_lossy(&self.body))),
+            status => Err(format!(
+                "the broker responded with status {status}: {}",
+                String::from_utf8_lossy(&self.body)
+            )),
         }
     }
 }
 
-/// The header by which a proxy, or a broker that passes a call on, names whose call it is.
+/// The header in which a proxy or a forwarding broker names the role that the request is made for.
 pub const ORIGINAL_PRINCIPAL: &str = "x-original-principal";
 
-/// Calls other brokers with this one's own credentials. Clones share the pool of connections.
+/// An HTTP client that calls other brokers with this broker's credentials. Clones share the connection pool.
 #[derive(Clone)]
 pub struct PeerClient {
     pub(crate) environment: Environment,
@@ -90,14 +99,14 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// With `tls`, nothing is sent without TLS.
+    /// Creates a client. If `tls` is set, the client never sends anything without TLS.
     pub(crate) fn new(
         environment: Environment,
         tls: Option<TlsClient>,
         credentials: CredentialsFrom,
     ) -> Self {
         let connector = Connector { network: Arc::clone(&environment.network), tls: tls.map(Arc::new) };
-        // The pool repeats a request only if none of it was written, which is safe for every method.
+        // The pool retries a request only if none of it was written, which is safe for every method.
         let pool = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
@@ -116,16 +125,17 @@ impl PeerClient {
         self.connector.open(address).await
     }
 
-    /// Where a path of a broker is called. `path` is absolute and encoded as it is to stand in the request.
+    /// Returns the URL of a path on another broker. `path` must be absolute and already percent-encoded.
     pub fn url(&self, broker: &Owner, path: &str) -> String {
         let base = broker.http_url_tls.as_ref().filter(|_| self.uses_tls()).unwrap_or(&broker.http_url);
         format!("{}{path}", base.trim_end_matches('/'))
     }
 
-    /// Sends a request, with no more permissions than `caller` has if there is one. The answer's body is streamed.
+    /// Sends a request and returns the response with a streamed body. If `caller` is given, the request has
+    /// no more permissions than that caller.
     ///
-    /// A pooled connection can turn out to be closed after the request was written. A GET or HEAD is then sent once more. Any other
-    /// request fails, because the other broker may have carried it out.
+    /// A pooled connection can turn out to be closed after the request was written. A GET or HEAD is then
+    /// retried once. Any other request fails, because the other broker may have executed it.
     #[magnetar_common::boxed]
     pub async fn send(
         &self,
@@ -153,7 +163,7 @@ impl PeerClient {
             (Err(error), Some(request)) if !error.is_connect() => self.send_once(request).await,
             (answer, _) => answer,
         };
-        // The pool's own message names only the step that failed.
+        // The error's source is reported, because the pool's own message names only the step that failed.
         answer.map_err(|error| io::Error::other(error.source().unwrap_or(&error).to_string()))
     }
 
@@ -161,7 +171,8 @@ impl PeerClient {
         let mut request = request.map(Body::from);
         let connection = capture_connection(&mut request);
         let answer = self.pool.request(request).await?;
-        // A client certificate belongs to the connection. Only a new connection presents a renewed one.
+        // The connection is discarded after a 401, because only a new connection presents a renewed client
+        // certificate.
         if answer.status() == StatusCode::UNAUTHORIZED
             && let Some(connected) = &*connection.connection_metadata()
         {
@@ -170,7 +181,7 @@ impl PeerClient {
         Ok(answer)
     }
 
-    /// Makes one call. Only a GET or HEAD is ever repeated.
+    /// Makes one call to another broker, without following redirects. Only a GET or HEAD is ever retried.
     pub async fn call(
         &self,
         broker: &Owner,
@@ -193,8 +204,9 @@ impl PeerClient {
         let exchange = async {
             let answer = self.send(url, caller, request).await?;
             let (status, location) = (answer.status().as_u16(), redirected(&answer));
-            let body =
-                to_bytes(Body::new(answer.into_body()), ANSWER_BYTES_MAX).await.map_err(io::Error::other)?;
+            let body = to_bytes(Body::new(answer.into_body()), RESPONSE_BYTES_MAX)
+                .await
+                .map_err(io::Error::other)?;
             Ok(PeerAnswer { status, body, location })
         };
         tokio::select! {
@@ -204,19 +216,19 @@ impl PeerClient {
     }
 }
 
-/// Where a redirect leads, if this is one to a broker.
+/// Returns the target URL if the response is a redirect to an absolute HTTP or HTTPS URL.
 pub fn redirected<B>(answer: &Response<B>) -> Option<String> {
     let location = answer.headers().get(header::LOCATION).filter(|_| answer.status().is_redirection())?;
     location.to_str().ok().filter(|url| url.starts_with("http")).map(str::to_owned)
 }
 
-/// The topic's path below the REST's root.
+/// Returns the topic's path in the admin REST API.
 pub fn topic_path(topic: &TopicName) -> String {
     format!("/admin/v2/{}/{}/{}", topic.scheme_in_paths(), topic.namespace(), encode(topic.local()))
 }
 
 impl BrokerService {
-    /// The broker that serves the topic, if it is another one.
+    /// Returns the broker that serves the topic, or `None` if it is this broker.
     pub async fn remote_owner(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
         if !self.ownership.is_shared() {
             return Ok(None);
@@ -226,14 +238,15 @@ impl BrokerService {
         Ok((owner != self.advertised).then_some(owner))
     }
 
-    /// Whether a redirect may be followed: this broker's credentials are not shown to another cluster.
+    /// Returns whether a redirect may be followed. With authentication enabled, only brokers of this cluster
+    /// qualify, so that this broker's credentials are never sent to another cluster.
     pub fn may_follow(&self, url: &str) -> bool {
         let is_of = |broker: &BrokerRecord| url.starts_with(&self.peers.url(&broker.addresses(), "/"));
         !self.access.is_on()
             || self.cluster.as_ref().is_some_and(|cluster| cluster.directory().now().values().any(is_of))
     }
 
-    /// Makes the call at another broker, and follows its redirects.
+    /// Calls another broker with this broker's permissions, and follows redirects.
     pub async fn call_broker(
         &self,
         broker: &Owner,
@@ -244,7 +257,7 @@ impl BrokerService {
         self.call_broker_for(None, broker, method, path, body.into()).await
     }
 
-    /// The same with no more rights than a caller has.
+    /// Works like [`Self::call_broker`], but with no more permissions than `caller` has.
     pub async fn call_broker_for(
         &self,
         caller: Option<&Caller>,
@@ -256,15 +269,18 @@ impl BrokerService {
         let mut url = self.peers.url(broker, path);
         for _ in 0..REDIRECTS_MAX {
             let answer = self.peers.exchange(&url, caller, method.clone(), body.clone()).await;
-            let answer = answer
-                .map_err(|error| Unreachable(format!("broker {}: {error}; try again", broker.http_url)))?;
+            let answer = answer.map_err(|error| {
+                Unreachable(format!("could not reach broker {}: {error}; retry the request", broker.http_url))
+            })?;
             match answer.location {
                 Some(next) if self.may_follow(&next) => url = next,
                 Some(_) => break,
                 None => return Ok(answer),
             }
         }
-        Err(Unreachable("the brokers do not agree on who serves this yet; try again".into()))
+        Err(Unreachable(
+            "the brokers do not agree yet on the owner of this topic or bundle; retry the request".into(),
+        ))
     }
 }
 

@@ -1,7 +1,7 @@
-//! Finds the publish rates to which a namespace's writes to a state topic are charged.
+//! Finds the publish rate limits that a namespace's writes to a state topic are charged to.
 //!
-//! These are the rates of its tenant and of its resource group. The cluster's rate is left out: a write is charged at once and in
-//! full, so a large one would stall the producers of all other tenants.
+//! These are the limits of the namespace's tenant and of its resource group. The cluster's limit is excluded:
+//! a write is charged immediately and in full, so a large one would stall the producers of all other tenants.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,15 +13,16 @@ use parking_lot::Mutex;
 use super::BrokerService;
 use crate::namespace::StoreError;
 
-/// After this time without an answer from the metadata store, the last known rates are used.
+/// Timeout for reading the rate limits from the metadata store. After it, the last known limits are used.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The last known rates are used for this long before the metadata store is asked again.
+/// Delay before a failed read is retried. The last known limits are used in the meantime.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 const NAMESPACES_MAX: usize = 1 << 16;
 
-/// Holding a quota also preserves its debt while the tenant has no topic in memory.
+/// The cached publish quota of each namespace. Caching a quota also preserves its overdraft while the tenant
+/// has no loaded topic.
 #[derive(Default)]
 pub(super) struct PublishQuotas(Mutex<HashMap<NamespaceName, Cached>>);
 
@@ -32,7 +33,8 @@ struct Cached {
 }
 
 impl BrokerService {
-    /// Fails only if the policies cannot be read and this broker has never read them.
+    /// Returns the publish quota for a namespace's writes to a state topic. Fails only if the policies cannot
+    /// be read and none are cached.
     pub async fn publish_quota(&self, namespace: &NamespaceName) -> Result<PublishQuota, StoreError> {
         let policy_changes = self.policies.changes().count();
         if let Some(cached) = self.publish_quotas.0.lock().get(namespace)

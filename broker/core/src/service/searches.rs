@@ -1,4 +1,4 @@
-//! Bounds the searches of people, through messages and through topics: they must not slow the messages themselves.
+//! Limits interactive searches through messages and topics, so that they do not slow down message traffic.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -7,35 +7,40 @@ use magnetar_common::runtime::in_background;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Each holds a few MiB at most.
-const OF_A_TENANT: usize = 16;
+/// Maximum number of concurrent searches of one kind per tenant. Each search holds a few MiB at most.
+const SEARCHES_PER_TENANT_MAX: usize = 16;
 const THREADS: usize = 2;
 
 #[derive(Debug, thiserror::Error)]
-#[error("this tenant has {OF_A_TENANT} searches under way at this broker; end one, or try again")]
+#[error(
+    "this tenant already has {SEARCHES_PER_TENANT_MAX} searches in progress on this broker; stop one, or \
+     retry later"
+)]
 pub struct TooManySearches;
 
 #[derive(Default)]
 pub struct Searches {
     tenants: Mutex<HashMap<[String; 2], Weak<Semaphore>>>,
-    /// For decoding messages.
+    /// The threads that decode messages.
     pub decoding: Threads,
-    /// For summaries of topics: monitoring must not wait for a tenant's messages.
+    /// The threads that compute topic summaries. They are separate so that monitoring never waits for a
+    /// tenant's message search.
     pub counting: Threads,
 }
 
 impl Searches {
-    /// To be held as long as the search lasts. Each kind has places of its own: one that has no end must not keep out the others.
+    /// Admits a search, and returns a permit to hold until the search ends. Each kind has its own limit, so
+    /// that endless searches of one kind cannot block the others.
     pub fn admit(&self, tenant: &str, kind: &str) -> Result<OwnedSemaphorePermit, TooManySearches> {
         let key = [tenant, kind].map(str::to_owned);
         let mut tenants = self.tenants.lock();
-        tenants.retain(|_, places| places.strong_count() > 0);
-        let places = tenants
+        tenants.retain(|_, permits| permits.strong_count() > 0);
+        let permits = tenants
             .get(&key)
             .and_then(Weak::upgrade)
-            .unwrap_or_else(|| Arc::new(Semaphore::new(OF_A_TENANT)));
-        tenants.insert(key, Arc::downgrade(&places));
-        places.try_acquire_owned().or(Err(TooManySearches))
+            .unwrap_or_else(|| Arc::new(Semaphore::new(SEARCHES_PER_TENANT_MAX)));
+        tenants.insert(key, Arc::downgrade(&permits));
+        permits.try_acquire_owned().or(Err(TooManySearches))
     }
 }
 
@@ -48,11 +53,12 @@ impl Default for Threads {
 }
 
 impl Threads {
-    /// Computes at a low priority, in its turn. The turn lasts as long as the work, also when the caller leaves.
+    /// Runs `work` on a low-priority thread once one is free. The thread stays reserved until the work ends,
+    /// even if the caller is cancelled.
     pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let turn = Arc::clone(&self.0).acquire_owned().await.ok()?;
+        let permit = Arc::clone(&self.0).acquire_owned().await.ok()?;
         in_background(move || {
-            let _turn = turn;
+            let _permit = permit;
             work()
         })
         .await

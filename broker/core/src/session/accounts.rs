@@ -1,13 +1,16 @@
-//! Decides which request may take more memory, which one waits, and which one is evicted. No IO and no clock.
+//! Decides which request may use more memory, which one waits, and which one is evicted. This module does no
+//! IO and reads no clock.
 //!
 //! Each payer has an account with a fixed share of the limit. The rules are:
 //!
-//! 1. A request waits for the requests of its own account when that account exceeds its share.
-//! 2. The oldest incomplete request of an account may exceed the share. Otherwise half-received requests could fill the account
-//!    and wait for each other forever.
-//! 3. When tenants together hold half of the limit, those above an even part of that half take turns, oldest request first. Rule 4
-//!    closes connections, which makes clients resend messages, so busy but healthy tenants must not get that far.
-//! 4. When all accounts together exceed the limit, the largest account loses a request. Accounts without a tenant lose theirs first.
+//! 1. A request waits for the other requests of its account when that account exceeds its share.
+//! 2. The oldest incomplete request of an account may exceed the share. Otherwise half-received requests
+//!    could fill the account and wait for each other forever.
+//! 3. When tenants together hold half of the limit, those above an equal part of that half take turns, oldest
+//!    request first. Rule 4 closes connections, which makes clients resend messages, so busy but healthy
+//!    tenants must not reach it.
+//! 4. When all accounts together exceed the limit, a request of the largest account is evicted. Accounts
+//!    without a tenant are evicted from first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,20 +23,23 @@ use crate::access::Caller;
 /// The share of one account is the limit divided by this number.
 const SHARES: usize = 4;
 
-/// The oldest request of a full account is evicted after it has kept the others waiting for this long.
+/// Maximum time that the oldest request of a full account may block the account's other requests before it is
+/// evicted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Requests stop taking turns when none has arrived or been handled for this long. Stalled tenants therefore delay others no longer.
+/// Time without any request completing or being removed after which requests stop taking turns. It bounds how
+/// long stalled tenants can delay others.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The owner of an account.
+/// The tenant or role that a request's memory is charged to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Payer {
     /// A tenant in which the client has the permission that the request needs. A name that a client merely claims is not enough.
     Tenant(Arc<str>),
-    /// A tenant's messages to topics that have a publish rate. They can wait for long, and must not delay its other requests.
+    /// A tenant's messages to topics with a publish rate limit. They can wait for a long time, and must not
+    /// delay the tenant's other requests.
     Throttled(Arc<str>),
-    /// The client's role, which pays for every other request.
+    /// The client's role, which is charged for every request that has no verified tenant.
     Principal(Arc<str>),
 }
 
@@ -52,19 +58,19 @@ impl Payer {
     }
 }
 
-/// Makes the owner of a request drop it, usually by closing the connection.
+/// A callback that makes the owner of a request drop it, usually by closing the connection.
 pub(super) type Evict = Arc<dyn Fn() + Send + Sync>;
 
-/// Requests are numbered in the order in which they began.
+/// The id of a request. Ids increase in the order in which requests began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestId(u64);
 
 pub(super) struct Accounts {
     pub(super) limit: usize,
-    /// The sum over all accounts.
+    /// Number of bytes that are charged to all accounts together.
     used: usize,
     next_id: u64,
-    /// An account exists while it has requests.
+    /// The accounts by payer. An account exists only while it has requests.
     accounts: HashMap<Payer, Account>,
     evictions: Vec<Eviction>,
     /// The time since which requests have waited for their turn without any request arriving in full or being removed.
@@ -77,9 +83,9 @@ struct Account {
     /// The part of `used` that belongs to complete requests.
     complete: usize,
     requests: BTreeMap<RequestId, Request>,
-    /// The request for which others are waiting, and since when.
+    /// The request that blocks the account's other requests, and the time since which it has done so.
     blocking: Option<(RequestId, Duration)>,
-    /// Notified when a waiting request may be able to continue.
+    /// The notification that a waiting request may be able to continue.
     changed: Arc<Notify>,
 }
 
@@ -92,7 +98,7 @@ impl Account {
 struct Request {
     bytes: usize,
     is_complete: bool,
-    /// `None` if the request cannot be interrupted any more.
+    /// The callback that evicts the request, or `None` if the request cannot be interrupted any more.
     evict: Option<Evict>,
 }
 
@@ -107,7 +113,7 @@ pub(super) struct Eviction {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Growth {
     Granted,
-    /// Retry when the account changes, and at `until` at the latest.
+    /// The request must wait. The caller retries when the account changes, and at `until` at the latest.
     Wait {
         until: Duration,
     },
@@ -130,7 +136,8 @@ impl Accounts {
         self.used
     }
 
-    /// Adds a request of no bytes. Also returns the notification of changes to its account.
+    /// Adds an empty request to the payer's account. Returns its id and the notification of changes to that
+    /// account.
     pub(super) fn begin(&mut self, payer: &Payer, evict: Evict) -> (RequestId, Arc<Notify>) {
         let id = RequestId(self.next_id);
         self.next_id += 1;
@@ -151,7 +158,8 @@ impl Accounts {
         }
     }
 
-    /// Applies rule 3. Roles are exempt from it, because their requests are the first to be evicted.
+    /// Returns whether the request may continue under rule 3, which makes large tenants take turns under
+    /// memory pressure. Roles are exempt, because their requests are the first to be evicted.
     fn has_turn(&self, payer: &Payer, id: RequestId) -> bool {
         let half = self.limit / 2;
         if self.used <= half || matches!(payer, Payer::Principal(_)) {
@@ -176,7 +184,8 @@ impl Accounts {
         }
     }
 
-    /// Applies rules 1 and 2.
+    /// Decides whether the request may continue within its account's share (rules 1 and 2), and evicts a
+    /// request that has blocked the account for too long.
     fn check_share(&mut self, payer: &Payer, id: RequestId, now: Duration) -> Growth {
         let share = self.limit / SHARES;
         loop {
@@ -203,7 +212,11 @@ impl Accounts {
             if now < since + STALL_TIMEOUT {
                 return Growth::Wait { until: since + STALL_TIMEOUT };
             }
-            self.evict(payer, oldest, "it arrives too slowly, and other requests are waiting for its memory");
+            self.evict(
+                payer,
+                oldest,
+                "the request is arriving too slowly, and other requests are waiting for its memory",
+            );
         }
     }
 
@@ -247,7 +260,7 @@ impl Accounts {
             self.evict(
                 &payer,
                 id,
-                "the broker's memory for requests is full, and its account holds the most",
+                "the broker's request memory is full, and this tenant or role holds the most",
             );
         }
     }
@@ -381,7 +394,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
 
-        /// Together the requests are many times the limit. Storage handles one complete request in every `slowness` rounds.
+        /// The requests together are many times the limit. Storage handles one complete request in every
+        /// `slowness` rounds.
         #[test]
         fn healthy_tenants_wait_and_are_never_evicted(tenants in 2..30_usize, slowness in 1..200_usize) {
             const SIZE: usize = 5_000;
@@ -417,7 +431,7 @@ mod tests {
     }
 
     proptest! {
-        /// Time stands still, so a deadlock is not resolved by the stall timeout.
+        /// The clock does not advance in this test, so the stall timeout cannot hide a deadlock.
         #[test]
         fn senders_that_keep_sending_never_deadlock(
             requests in prop::collection::vec((0..6_u8, 1..3 * SHARE, 1..40_usize), 1..40),

@@ -1,4 +1,4 @@
-//! The credentials of an open session: periodic verification, expiry and renewal.
+//! Manages the credentials of an open session: periodic verification, expiry and renewal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +11,13 @@ use tokio::sync::watch;
 use super::{Ended, Session};
 use crate::access::Login;
 
-/// A session ends at most this long after its key or its user was removed. `docs/security.md` promises this.
+/// Maximum time that a session stays open after its key or user was removed. `docs/security.md` promises this
+/// bound.
 const REMOVAL_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Leaves time for a slow verification and for the renewal.
+/// Interval between verifications of a session's credentials. It leaves time for a slow verification and a
+/// renewal within `REMOVAL_DELAY_MAX`.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(50);
-/// Time that a client has to replace credentials that are no longer valid.
+/// Time that a client has to replace credentials that have become invalid.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 const _: () = assert!(VERIFY_INTERVAL.as_secs() + RENEWAL_TIMEOUT.as_secs() < REMOVAL_DELAY_MAX.as_secs());
 
@@ -25,21 +27,21 @@ const NEVER: u64 = u64::MAX;
 /// How a protocol replaces the credentials of an open session.
 #[derive(Clone, Copy)]
 pub enum Renewal<'a> {
-    /// The protocol cannot replace them, so the session ends with its credentials.
+    /// The protocol cannot renew credentials, so the session ends when they become invalid.
     Unsupported,
     /// The client sends new credentials without being asked.
     ByClient,
-    /// The function asks the client for new credentials.
+    /// The broker calls this function to ask the client for new credentials.
     OnRequest(&'a (dyn Fn() + Sync)),
 }
 
 pub(super) struct Credentials {
-    current: watch::Sender<Arc<Accepted>>,
+    current: watch::Sender<Arc<VerifiedLogin>>,
     /// The expiry time of `current`, or 0 once its verification has failed. Written only while `current` is locked.
     expires_ms: AtomicU64,
 }
 
-struct Accepted {
+struct VerifiedLogin {
     login: Login,
     expires_ms: u64,
     /// The time at which the first verification began.
@@ -49,19 +51,19 @@ struct Accepted {
 impl Credentials {
     pub(super) fn new(login: Login, expires_ms: Option<u64>, verified_at: Duration) -> Self {
         let expires_ms = expires_ms.unwrap_or(NEVER);
-        let accepted = Accepted { login, expires_ms, verified_at };
+        let accepted = VerifiedLogin { login, expires_ms, verified_at };
         Self { current: watch::Sender::new(Arc::new(accepted)), expires_ms: expires_ms.into() }
     }
 
-    fn replace(&self, accepted: Accepted) {
+    fn replace(&self, accepted: VerifiedLogin) {
         self.current.send_modify(|current| {
             self.expires_ms.store(accepted.expires_ms, Ordering::Relaxed);
             *current = Arc::new(accepted);
         });
     }
 
-    /// Does nothing if the client has replaced `rejected` in the meantime.
-    fn invalidate(&self, rejected: &Arc<Accepted>) {
+    /// Marks the credentials as invalid, unless the client has replaced `rejected` in the meantime.
+    fn invalidate(&self, rejected: &Arc<VerifiedLogin>) {
         let current = self.current.borrow();
         if Arc::ptr_eq(&current, rejected) {
             self.expires_ms.store(0, Ordering::Relaxed);
@@ -85,7 +87,7 @@ impl Session {
     pub async fn renew(&self, login: Login) -> Result<(), Rejected> {
         let verified_at = self.0.service.clock.now();
         let expires_ms = self.verify(&login).await?.unwrap_or(NEVER);
-        self.0.credentials.replace(Accepted { login, expires_ms, verified_at });
+        self.0.credentials.replace(VerifiedLogin { login, expires_ms, verified_at });
         Ok(())
     }
 
@@ -101,8 +103,8 @@ impl Session {
         }
     }
 
-    /// Resolves when these credentials are no longer valid and the time to renew them is over.
-    async fn outlive(&self, accepted: &Arc<Accepted>, renewal: Renewal<'_>) -> Ended {
+    /// Resolves when these credentials have become invalid and the time to renew them has passed.
+    async fn outlive(&self, accepted: &Arc<VerifiedLogin>, renewal: Renewal<'_>) -> Ended {
         let clock = &self.0.service.clock;
         let mut verified_at = accepted.verified_at;
         let ended = loop {
@@ -134,7 +136,7 @@ impl Session {
         ended
     }
 
-    /// Returns the expiry time of the credentials.
+    /// Verifies a login for the session's role, and returns the expiry time of its credentials.
     async fn verify(&self, login: &Login) -> Result<Option<u64>, Rejected> {
         let (caller, expires_ms) = self.0.service.access.admit(login, &self.0.link).await?;
         if caller != self.0.caller {

@@ -1,7 +1,7 @@
-//! The read buffer of a connection while it receives a large, length-prefixed frame.
+//! Manages a connection's read buffer while it receives a large, length-prefixed frame.
 //!
-//! Small frames never come here. For a large one the handler calls [`Intake::make_room`] before each read, and
-//! [`Intake::finish`] when it has split the frame off.
+//! Small frames bypass this module. For a large frame, the handler calls [`Intake::make_room`] before each
+//! read, and [`Intake::finish`] after it has split the frame off the buffer.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use magnetar_common::budget::Ticket;
 
 use super::{Charge, Evicted, Payer, RequestMemory};
 
-/// A connection may hold this much of a request without being charged. The limit on connections accounts for it. The head of a
-/// request, which identifies the tenant, fits in it.
+/// Number of bytes of a request that a connection may buffer without being charged. The connection limit
+/// accounts for this memory. It holds the head of a request, which identifies the tenant.
 pub const UNCHARGED_BYTES: usize = 32 << 10;
 
-/// A buffer grows by at least this much.
+/// Minimum number of bytes by which a buffer grows.
 const READ_BYTES: usize = 32 << 10;
-/// A buffer that has less space left than this grows.
+/// Minimum free space in a buffer. A buffer with less space grows before the next read.
 const READ_BYTES_MIN: usize = 4 << 10;
 
 /// Receives the large frames of one connection, one at a time.
@@ -29,14 +29,16 @@ pub struct Intake {
     preallocated: Option<Ticket>,
 }
 
-/// The memory of a complete frame. Drop it when the frame was handled, or is counted against another budget.
+/// The memory charge of a complete frame. Drop it when the frame has been handled or is charged to another
+/// budget.
 #[derive(Default)]
 pub struct Received {
     _memory: Option<Box<(Option<Charge>, Option<Ticket>)>>,
 }
 
 impl Intake {
-    /// The broker calls `close` if it evicts a frame of this connection.
+    /// Creates the intake of one connection. The broker calls `close` if it evicts a frame of this
+    /// connection.
     pub fn new(memory: &RequestMemory, close: impl Fn() + Send + Sync + 'static) -> Self {
         Self {
             memory: memory.clone(),
@@ -52,7 +54,7 @@ impl Intake {
         buffer.len() > UNCHARGED_BYTES && self.charge.is_none()
     }
 
-    /// Begins to charge the incomplete frame.
+    /// Starts charging the incomplete frame to `payer`.
     pub fn charge_to(&mut self, payer: Payer) {
         self.charge = Some(self.memory.charge(payer, Arc::clone(&self.close)));
     }
@@ -70,7 +72,7 @@ impl Intake {
             return Ok(());
         }
         self.preallocated = self.memory.preallocate(frame_bytes);
-        let room = if self.preallocated.is_some() {
+        let additional = if self.preallocated.is_some() {
             missing
         } else if spare < READ_BYTES_MIN {
             missing.min(buffer.len())
@@ -78,13 +80,14 @@ impl Intake {
             return Ok(());
         };
         // `reserve` could allocate twice as much as the frame needs.
-        let mut larger = BytesMut::with_capacity(buffer.len() + room.max(READ_BYTES));
+        let mut larger = BytesMut::with_capacity(buffer.len() + additional.max(READ_BYTES));
         larger.extend_from_slice(buffer);
         *buffer = larger;
         Ok(())
     }
 
-    /// Call this after each frame that is split off `buffer`, whatever its size.
+    /// Ends the accounting of a frame and returns its memory charge. Call this after each frame that is split
+    /// off `buffer`, whatever its size.
     #[inline]
     pub fn finish(&mut self, buffer: &mut BytesMut) -> Received {
         if self.frame_bytes == 0 { Received::default() } else { self.finish_large(buffer) }
@@ -93,7 +96,8 @@ impl Intake {
     fn finish_large(&mut self, buffer: &mut BytesMut) -> Received {
         let frame_bytes = std::mem::take(&mut self.frame_bytes);
         if frame_bytes > 2 * READ_BYTES {
-            // Otherwise the buffer would reuse the frame's allocation, and an idle connection would keep it.
+            // The buffer is replaced, because it would otherwise reuse the frame's large allocation, and an
+            // idle connection would keep that memory.
             *buffer = BytesMut::from(&buffer[..]);
         }
         if let Some(charge) = &self.charge {
@@ -110,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads once, as much as fits.
+    /// Simulates one read that fills the buffer's free space.
     async fn read(intake: &mut Intake, buffer: &mut BytesMut, frame_bytes: usize) {
         if intake.needs_payer(buffer) {
             intake.charge_to(Payer::Tenant("a".into()));

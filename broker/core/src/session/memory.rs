@@ -1,7 +1,8 @@
-//! The memory of large requests, from their first bytes until they are handled. All protocols share it.
+//! Limits the memory of large requests, from their first bytes until they are handled. All protocols share
+//! the limit.
 //!
-//! A request is charged for the bytes that have arrived, never for the length that it announces. The rules are in
-//! [`accounts`](super::accounts); this file adds the lock and the waiting.
+//! A request is charged for the bytes that have arrived, never for the length that it announces. The rules
+//! are in [`accounts`](super::accounts), and this module adds the locking and waiting.
 
 use std::sync::Arc;
 
@@ -13,15 +14,16 @@ use tokio::sync::Notify;
 
 use super::accounts::{Accounts, Growth, Payer, RequestId};
 
-/// Requests may take the process's memory divided by this number.
+/// The process's memory divided by this number is the limit for request memory.
 const MEMORY_DIVISOR: u64 = 4;
 
 /// Total size of the buffers that are allocated in full before their frames have arrived.
 const PREALLOCATED_BYTES: usize = 128 << 20;
-/// The largest such buffer. Every message of the default maximum size fits.
+/// Maximum size of a frame whose buffer is allocated in advance. Every message of the default maximum size
+/// fits.
 const PREALLOCATED_FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// Clones share the memory.
+/// The broker-wide memory budget for large requests. Clones share the same budget.
 #[derive(Clone)]
 pub struct RequestMemory(Arc<Shared>);
 
@@ -31,7 +33,7 @@ struct Shared {
     clock: SharedClock,
 }
 
-/// The memory of one request. Dropping it frees the memory.
+/// The memory charge of one request. Dropping it releases the memory.
 pub struct Charge {
     memory: RequestMemory,
     payer: Payer,
@@ -39,7 +41,7 @@ pub struct Charge {
     account_changed: Arc<Notify>,
 }
 
-/// The broker has dropped a request to free its memory. The client may retry.
+/// The error for a request that the broker dropped to free its memory. The client may retry.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the request was dropped to free memory for other requests; retry it")]
 pub struct Evicted;
@@ -70,8 +72,8 @@ impl RequestMemory {
         Charge { memory: self.clone(), payer, id, account_changed }
     }
 
-    /// Allows a buffer for a whole frame before the frame has arrived, which saves copies. Nobody ever waits for this, so a false
-    /// length costs other clients only those copies.
+    /// Reserves memory for a whole frame before it has arrived, which saves copies. Returns `None` instead of
+    /// waiting, so a false frame length costs other clients only those copies.
     pub(super) fn preallocate(&self, bytes: usize) -> Option<Ticket> {
         if bytes > PREALLOCATED_FRAME_BYTES_MAX {
             return None;
@@ -79,7 +81,7 @@ impl RequestMemory {
         self.0.preallocated.try_acquire(bytes)
     }
 
-    /// Evictions are carried out after the lock is released.
+    /// Applies a change to the accounts, and runs the resulting evictions after releasing the lock.
     fn update<T>(&self, change: impl FnOnce(&mut Accounts) -> T) -> T {
         let mut accounts = self.0.accounts.lock();
         let outcome = change(&mut accounts);

@@ -1,8 +1,8 @@
-//! A client's session: its login, its permissions, and the memory that its requests take.
+//! Manages a client's session: its login, its permissions, and the memory that its requests use.
 //!
-//! Every protocol handler logs its clients in here, and so does every HTTP request. The handler closes the connection when
-//! [`Session::ended`] resolves, and receives large frames through an [`Intake`]. This module must never know a protocol's commands
-//! or error codes.
+//! Every protocol handler authenticates its clients here, and so does every HTTP request. The handler closes
+//! the connection when [`Session::ended`] resolves, and receives large frames through an [`Intake`]. This
+//! module must never depend on a protocol's commands or error codes.
 
 mod accounts;
 mod credentials;
@@ -42,10 +42,10 @@ struct Shared {
 pub enum Ended {
     #[error("the credentials have expired; log in again with new ones")]
     Expired,
-    /// The key or the user was removed.
+    /// The credentials failed a periodic verification, because their key or user was removed.
     #[error(transparent)]
     Rejected(Rejected),
-    /// A [`Permit`] that is in use has lost its grant.
+    /// A permission of a [`Permit`] that is in use was revoked.
     #[error(transparent)]
     Revoked(Denied),
 }
@@ -53,7 +53,8 @@ pub enum Ended {
 impl Session {
     /// Verifies the credentials and marks the link as admitted. Cancel-safe.
     ///
-    /// [`Rejected::Unavailable`] is not a refusal: the handler must report it in a way that makes the client retry.
+    /// [`Rejected::Unavailable`] is a temporary failure, which the handler must report in a way that makes
+    /// the client retry.
     pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
         let verified_at = service.clock.now();
         let (caller, expires_ms) = service.access.admit(&login, link).await?;
@@ -71,17 +72,19 @@ impl Session {
         &self.0.caller
     }
 
-    /// Checks the permission for a single request. Use [`Self::permit`] for something that stays open. Cancel-safe.
+    /// Checks the permission for a single request. Use [`Self::permit`] for a producer, consumer or stream
+    /// that stays open. Cancel-safe.
     ///
-    /// [`Denied::Unknown`] is not a refusal: the handler must report it in a way that makes the client retry.
+    /// [`Denied::Unknown`] is a temporary failure, which the handler must report in a way that makes the
+    /// client retry.
     pub async fn check(&self, permission: &Permission) -> Result<(), Denied> {
         self.0.service.access.check(&self.0.caller, permission).await
     }
 
-    /// Resolves when the credentials are no longer valid, or when a [`Permit`] that is in use is revoked. Never resolves if
-    /// authentication is off.
+    /// Resolves when the credentials become invalid, or when a [`Permit`] that is in use is revoked. Never
+    /// resolves if authentication is disabled.
     ///
-    /// Run this in a task of its own, so that neither a throttled client nor one that does not read can delay it.
+    /// Run this in its own task, so that a client that is throttled or does not read cannot delay it.
     pub async fn ended(&self, renewal: Renewal<'_>) -> Ended {
         if !self.0.service.access.is_on() {
             return std::future::pending().await;
@@ -90,7 +93,7 @@ impl Session {
             ended = self.credentials_ended(renewal) => ended,
             denied = self.permit_revoked() => Ended::Revoked(denied),
         };
-        tracing::info!(peer = self.0.link.peer, role = self.caller().principal(), reason = %ended, "ending a session");
+        tracing::info!(peer = self.0.link.peer, role = self.caller().principal(), reason = %ended, "closing a client's session because its credentials or permissions are not valid any more");
         ended
     }
 }

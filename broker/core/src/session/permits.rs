@@ -1,8 +1,9 @@
-//! Permissions that stay in use, and their revocation.
+//! Tracks the permissions that stay in use, and detects their revocation.
 //!
-//! A protocol that pushes messages holds a [`Permit`] for everything that is open, and a revocation ends the session. A protocol
-//! in which every request names its topic calls [`Session::recheck`] instead, and a revocation only makes those requests fail.
-//! In both cases everything that is open continues while the grants cannot be read.
+//! A protocol that pushes messages holds a [`Permit`] for each open producer, consumer or stream, and a
+//! revocation ends the session. A protocol in which every request names its topic calls [`Session::recheck`]
+//! instead, and a revocation only makes those requests fail. In both cases, existing access continues while
+//! the grants cannot be read.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -49,7 +50,8 @@ impl Permit {
 pub(super) struct Permits {
     issued: Mutex<Vec<Weak<Vec<Permission>>>>,
     changes_at_login: u64,
-    /// Notified when policies changed while a permit was being issued. The check after that change may have missed the permit.
+    /// The notification that policies changed while a permit was being issued. The check after that change
+    /// may have missed the permit.
     outdated: Notify,
 }
 
@@ -124,7 +126,8 @@ impl Session {
         }
     }
 
-    /// A tenant whose grants cannot be read is skipped, so that it cannot hide a revocation in another tenant.
+    /// Checks all permits that are in use. A tenant whose grants cannot be read is skipped, so that it cannot
+    /// hide a revocation in another tenant.
     async fn check_permits(&self) -> Result<(), Denied> {
         let issued = self.0.permits.issued.lock().clone();
         let mut unreadable = HashSet::new();

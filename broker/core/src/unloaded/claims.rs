@@ -1,5 +1,5 @@
-//! Has every bundle with topics served, also when no client asks for them: otherwise their backlogs would not be looked after
-//! when all brokers have restarted.
+//! Assigns an owner to every bundle that has topics, even if no client looks them up. Otherwise their
+//! backlogs would not be maintained after all brokers restart.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -13,18 +13,20 @@ use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};
 use crate::namespace::{Asked, Cluster, Located, StoreError};
 use crate::service::BrokerService;
 
-/// Between two looks of the leader. A bundle without clients may wait that long.
-const EVERY: Duration = Duration::from_secs(10 * 60);
+/// Interval at which the leader checks for bundles without an owner. A bundle without clients may stay
+/// unowned for this long.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// After the election, for brokers that start at the same time to have their share.
-const SETTLED: Duration = Duration::from_secs(10);
+/// Delay between the election and the first check, so that brokers that start together each get a share of
+/// the bundles.
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 
-static UNCLAIMED: Trouble = Trouble::new("have bundles served that nobody asks for");
+static ASSIGNMENT_FAILURES: Trouble = Trouble::new("assign owners to unowned bundles");
 
-/// The leader's part; on other brokers it does nothing.
+/// The leader's schedule for assigning unowned bundles. It does nothing on other brokers.
 #[derive(Default)]
 pub(super) struct Claims {
-    /// When this broker, as leader, is to look next.
+    /// The time of the next check, or `None` while this broker is not the leader.
     next: Option<Duration>,
 }
 
@@ -35,15 +37,15 @@ impl Claims {
             return Ok(());
         };
         let now = service.clock.now();
-        if now < *self.next.get_or_insert(now + SETTLED) {
+        if now < *self.next.get_or_insert(now + FIRST_CHECK_DELAY) {
             return Ok(());
         }
-        self.next = Some(now + EVERY);
+        self.next = Some(now + CHECK_INTERVAL);
         let owned: HashSet<String> = cluster.owners().await?.into_keys().collect();
         for namespace in service.store.all_namespaces().await? {
             // A namespace that fails must not hold up the others.
             if let Err(error) = claim(service, cluster, &namespace, &owned).await {
-                UNCLAIMED.failed(service.clock.now(), namespace.as_str(), &error);
+                ASSIGNMENT_FAILURES.failed(service.clock.now(), namespace.as_str(), &error);
             }
         }
         Ok(())
@@ -62,7 +64,7 @@ async fn claim(
     Ok(())
 }
 
-/// One topic of each bundle that has topics and no owner.
+/// Returns one topic from each bundle that has topics but no owner.
 async fn unserved(
     service: &BrokerService,
     cluster: &Cluster,
@@ -89,7 +91,7 @@ async fn unserved(
     Ok(found.into_values().collect())
 }
 
-/// A lookup, as a client makes it.
+/// Has the topic's bundle assigned by looking the topic up, as a client would.
 async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreError> {
     if let Located::Ask { broker, authoritative: true } =
         service.ownership.locate(topic, Asked::default()).await?
@@ -97,7 +99,7 @@ async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreEr
         let (scheme, namespace, local) = (topic.scheme(), topic.namespace(), encode(topic.local()));
         let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative=true");
         if let Err(error) = service.peers.call(&broker, Method::GET, &path, "").await {
-            tracing::debug!(%topic, %error, "have a bundle served");
+            tracing::debug!(%topic, %error, "could not ask the chosen broker to claim the topic's bundle; retrying at the next check");
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The last figures of topics that are not in memory, and when each is due. Their number is limited.
+//! Keeps the last known statistics of unloaded topics, up to a limit, and the time at which each needs
+//! maintenance.
 
 use std::collections::HashMap;
 
@@ -8,17 +9,18 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::stored_topic::Due;
 
-/// Topics and subscriptions whose figures are kept: some tens of MB. What is beyond is looked after all the same, and is in the
-/// metrics only while it is in memory.
+/// Maximum number of topics and subscriptions whose statistics are kept, which takes some tens of MB. Further
+/// topics are still maintained, but appear in the metrics only while they are loaded.
 const LINES_MAX: usize = 200_000;
 
-/// What metrics tell of a topic that is not in memory.
+/// The statistics that the metrics report for an unloaded topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Figures {
     pub storage_bytes: u64,
-    /// Of the slowest subscription, about.
+    /// The approximate backlog size of the slowest subscription.
     pub backlog_bytes: u64,
-    /// About when the oldest entry of a backlog was stored, in ms since 1970; 0 if there is none or it is not known.
+    /// The approximate time at which the oldest backlog entry was stored, in ms since the Unix epoch. It is 0
+    /// if there is no backlog or the time is unknown.
     pub(crate) oldest_ms: u64,
     pub subscriptions: Box<[SubscriptionFigures]>,
 }
@@ -26,12 +28,12 @@ pub struct Figures {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionFigures {
     pub name: Box<str>,
-    /// Entries not acknowledged.
+    /// Number of unacknowledged entries.
     pub backlog: u64,
 }
 
 impl Figures {
-    /// Of a topic that is about to leave memory.
+    /// Extracts the statistics of a topic that is about to be unloaded.
     pub(super) fn of(stats: &TopicStats) -> Figures {
         let of = |(name, subscription): (&String, &magnetar_broker_topic::SubscriptionStats)| {
             SubscriptionFigures { name: name.as_str().into(), backlog: subscription.msg_backlog }
@@ -62,14 +64,14 @@ impl Figures {
     }
 }
 
-/// What is known of the topics that this broker owns and does not hold.
+/// The statistics and maintenance schedule of the topics that this broker owns but has not loaded.
 #[derive(Default)]
 pub struct Unloaded {
-    known: Mutex<Known>,
+    known: Mutex<TrackedTopics>,
 }
 
 #[derive(Default)]
-struct Known {
+struct TrackedTopics {
     topics: HashMap<TopicName, Topic>,
     lines: usize,
 }
@@ -77,17 +79,19 @@ struct Known {
 struct Topic {
     figures: Option<Figures>,
     due_ms: Option<u64>,
-    /// When it was last used, as far as this broker knows.
+    /// The time at which the topic was last used as far as this broker knows, in ms since the Unix epoch.
     unused_ms: u64,
 }
 
 impl Unloaded {
-    /// When a topic was last used, in ms since 1970; `None`: it is seen for the first time.
+    /// Returns when a topic was last used, in ms since the Unix epoch, or `None` if the topic is not tracked
+    /// yet.
     pub(super) fn unused_ms(&self, topic: &TopicName) -> Option<u64> {
         self.known().topics.get(topic).map(|topic| topic.unused_ms)
     }
 
-    /// Figures that were there stay when there are no newer ones.
+    /// Records a topic's statistics and its next maintenance time. Existing statistics are kept if `figures`
+    /// is `None`.
     pub(super) fn note(&self, topic: TopicName, figures: Option<Figures>, due: Due, now_ms: u64) {
         let mut known = self.known();
         let before = known.remove(&topic);
@@ -110,7 +114,7 @@ impl Unloaded {
         self.known().remove(topic);
     }
 
-    /// Forgets all but these.
+    /// Removes all topics for which `keep` returns false.
     pub(super) fn retain(&self, keep: impl Fn(&TopicName) -> bool) {
         let mut known = self.known();
         known.topics.retain(|topic, _| keep(topic));
@@ -118,14 +122,14 @@ impl Unloaded {
             known.topics.values().filter_map(|topic| topic.figures.as_ref()).map(Figures::lines).sum();
     }
 
-    /// Up to `most` topics for which something is to be done by now.
+    /// Returns up to `most` topics whose maintenance is due.
     pub(super) fn due(&self, now_ms: u64, most: usize) -> Vec<TopicName> {
         let known = self.known();
         let due = known.topics.iter().filter(|(_, topic)| topic.due_ms.is_some_and(|at| at <= now_ms));
         due.map(|(name, _)| name.clone()).take(most).collect()
     }
 
-    /// The figures of every topic, in no order.
+    /// Returns the statistics of every unloaded topic that has any, in no particular order.
     pub fn figures(&self) -> Vec<(TopicName, Figures)> {
         let known = self.known();
         let all =
@@ -133,17 +137,17 @@ impl Unloaded {
         all.collect()
     }
 
-    /// Every topic, with its figures if they are known.
+    /// Calls `visit` for every tracked topic, with its statistics if they are known.
     pub(crate) fn each(&self, mut visit: impl FnMut(&TopicName, Option<&Figures>)) {
         self.known().topics.iter().for_each(|(name, topic)| visit(name, topic.figures.as_ref()));
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, TrackedTopics> {
         self.known.lock()
     }
 }
 
-impl Known {
+impl TrackedTopics {
     fn remove(&mut self, topic: &TopicName) -> Option<Topic> {
         let topic = self.topics.remove(topic)?;
         self.lines -= topic.figures.as_ref().map_or(0, Figures::lines);

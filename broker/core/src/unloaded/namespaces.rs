@@ -1,4 +1,4 @@
-//! Which namespaces are to be looked through, and what policies their topics have of their own.
+//! Schedules the namespaces whose unloaded topics must be inspected, and reads their topic-level policies.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -10,28 +10,28 @@ use serde_json::{Map, Value};
 use crate::namespace::{StoreError, TOPIC_POLICIES};
 use crate::service::BrokerService;
 
-/// After policies have changed anywhere, everything is looked at again, but no more often than this.
-const POLICIES_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between the full rescans that policy changes trigger.
+const RESCAN_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
-/// Without any change: finds what was missed.
-const ANYWAY_EVERY: Duration = Duration::from_secs(60 * 60);
+/// Interval between full rescans without any policy change, which catch missed changes.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// Topics of a namespace with policies of their own, read at a time.
-const PAGE: usize = 500;
+/// Number of topic-level policy records per read.
+const PAGE_SIZE: usize = 500;
 
-/// Namespaces with topics of this broker that are to be looked through.
+/// The queue of namespaces whose unloaded topics on this broker must be inspected.
 #[derive(Default)]
 pub(super) struct Namespaces {
-    /// Not before the given time.
+    /// The queued namespaces, each with the earliest time at which it may be scanned.
     waiting: BTreeMap<NamespaceName, Duration>,
     held: Vec<(NamespaceName, BundleRange)>,
-    /// Changes of policies that are taken account of, and when all namespaces were put in line last.
+    /// The policy change count and the time at which all namespaces were last queued.
     seen: Option<(u64, Duration)>,
     now: Duration,
 }
 
 impl Namespaces {
-    /// Puts namespaces in line whose bundles have come here, and all of them when policies have changed.
+    /// Queues the namespaces of newly acquired bundles, and all namespaces if policies have changed.
     pub(super) async fn follow(&mut self, service: &BrokerService) -> Result<(), StoreError> {
         self.now = service.clock.now();
         if let Some(cluster) = &service.cluster {
@@ -39,25 +39,25 @@ impl Namespaces {
             if held != self.held {
                 let known: HashSet<_> = std::mem::replace(&mut self.held, held.clone()).into_iter().collect();
                 for bundle in held.into_iter().filter(|bundle| !known.contains(bundle)) {
-                    self.again(bundle.0, self.now);
+                    self.enqueue(bundle.0, self.now);
                 }
                 service.unloaded.retain(|topic| service.ownership.is_owned(topic));
             }
         }
         let changes = service.store.policy_changes().count();
         let is_due = self.seen.is_none_or(|(seen, at)| {
-            self.now >= at + ANYWAY_EVERY || (seen != changes && self.now >= at + POLICIES_EVERY)
+            self.now >= at + FULL_SCAN_INTERVAL || (seen != changes && self.now >= at + RESCAN_INTERVAL_MIN)
         });
         if is_due {
             for namespace in all(service).await? {
-                self.again(namespace, self.now);
+                self.enqueue(namespace, self.now);
             }
             self.seen = Some((changes, self.now));
         }
         Ok(())
     }
 
-    /// The one that has waited longest.
+    /// Removes and returns the due namespace that has waited longest.
     pub(super) fn next(&mut self) -> Option<NamespaceName> {
         let due = self.waiting.iter().filter(|(_, not_before)| **not_before <= self.now);
         let next = due.min_by_key(|(_, not_before)| **not_before)?.0.clone();
@@ -65,13 +65,13 @@ impl Namespaces {
         Some(next)
     }
 
-    pub(super) fn again(&mut self, namespace: NamespaceName, not_before: Duration) {
+    pub(super) fn enqueue(&mut self, namespace: NamespaceName, not_before: Duration) {
         let known = self.waiting.entry(namespace).or_insert(not_before);
         *known = not_before.min(*known);
     }
 }
 
-/// Those in which this broker may have topics.
+/// Returns the namespaces in which this broker may own topics.
 async fn all(service: &BrokerService) -> Result<Vec<NamespaceName>, StoreError> {
     if let Some(cluster) = &service.cluster {
         let mut held: Vec<NamespaceName> =
@@ -82,7 +82,8 @@ async fn all(service: &BrokerService) -> Result<Vec<NamespaceName>, StoreError> 
     service.store.all_namespaces().await
 }
 
-/// The policies that topics of a namespace have of their own: most have none, so they are not asked for one by one.
+/// Reads all topic-level policies of a namespace in one scan. Most topics have none, so this is cheaper than
+/// a read per topic.
 pub(super) async fn own_policies(
     service: &BrokerService,
     namespace: &NamespaceName,
@@ -90,7 +91,7 @@ pub(super) async fn own_policies(
     let prefix = format!("{TOPIC_POLICIES}/{namespace}/persistent/");
     let (mut own, mut after) = (HashMap::new(), None::<String>);
     loop {
-        let page = service.metadata.scan(&prefix, after.as_deref(), PAGE).await?;
+        let page = service.metadata.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
         let Some((last, _)) = page.last() else { return Ok(own) };
         after = Some(last.clone());
         for (key, value) in page {

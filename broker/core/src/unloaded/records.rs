@@ -1,5 +1,5 @@
-//! The records of a namespace's topics, some at a time: a namespace with many topics costs a request for hundreds of records,
-//! not one or more for each.
+//! Reads the records of a namespace's topics in pages, so that one request covers hundreds of records instead
+//! of one topic.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,14 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
-/// Records read at a time. A cursor's may have tens of KiB; most have a hundred bytes.
-const PAGE: usize = 200;
+/// Number of records per read. Most records have about a hundred bytes, but a cursor's can have tens of KiB.
+const PAGE_SIZE: usize = 200;
 
-/// What lies in the metadata store of one topic. Cursors that cannot be understood are left out: loading the topic reports them.
+/// The metadata records of one topic. Cursors that cannot be decoded are omitted, and are reported when the
+/// topic is loaded.
 #[derive(Debug, Default)]
 pub(super) struct TopicRecords {
-    /// `None`: only cursors are left, of a topic that was half deleted.
+    /// The managed ledger's record, or `None` if only the cursors of a partly deleted topic remain.
     pub(super) ledgers: Option<Value>,
     pub(super) cursors: Vec<StoredCursor>,
 }
@@ -31,14 +32,15 @@ impl TopicRecords {
     }
 }
 
-/// Reads through a namespace's topics of one scheme.
+/// A paged reader of the records of a namespace's topics with one scheme.
 pub(super) struct Pages {
     metadata: SharedMetadata,
     namespace: NamespaceName,
     scheme: &'static str,
     prefix: String,
     last: Option<String>,
-    /// By their encoded names. `t-1` comes between `t` and the cursors of `t`, so a topic is not complete at once.
+    /// The topics whose records may be incomplete, by encoded name. The key of `t-1` sorts between `t` and
+    /// the cursors of `t`, so a topic's records are not contiguous.
     begun: BTreeMap<String, TopicRecords>,
     is_over: bool,
 }
@@ -49,12 +51,13 @@ impl Pages {
         Pages { metadata, namespace, scheme, prefix, last: None, begun: BTreeMap::new(), is_over: false }
     }
 
-    /// The topics that the next records complete; `None` after the last one.
+    /// Reads the next page and returns the topics whose records are now complete. Returns `None` after the
+    /// last page.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<(TopicName, TopicRecords)>>, MetadataError> {
         if self.is_over {
             return Ok(None);
         }
-        let page = self.metadata.scan(&self.prefix, self.last.as_deref(), PAGE).await?;
+        let page = self.metadata.scan(&self.prefix, self.last.as_deref(), PAGE_SIZE).await?;
         self.is_over = page.is_empty();
         self.last = page.last().map(|(key, _)| key.clone());
         for (key, value) in page {
@@ -69,7 +72,7 @@ impl Pages {
         }
         let mut complete = Vec::new();
         while let Some(first) = self.begun.first_entry() {
-            // '0' follows '/': no cursor of the topic comes after that.
+            // '0' is the character after '/', so all of the topic's cursor keys sort before this key.
             let end = format!("{}{}0", self.prefix, first.key());
             if self.last.as_ref().is_some_and(|last| *last < end) {
                 break;

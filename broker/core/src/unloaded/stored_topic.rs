@@ -1,4 +1,4 @@
-//! A topic that is not in memory, as its records show it: its figures, and when something is to be done for it.
+//! Derives an unloaded topic's statistics and next maintenance time from its metadata records.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use magnetar_common::metadata::Value;
 
 use super::figures::{Figures, SubscriptionFigures};
 
-/// Why a topic's records cannot be looked at.
+/// The reason why a topic's records could not be decoded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unclear {
+pub(super) enum RecordError {
     #[error(transparent)]
     Ledgers(#[from] MlError),
     #[error(transparent)]
@@ -21,20 +21,21 @@ pub(super) enum Unclear {
 
 pub(super) struct StoredTopic {
     ledgers: StoredLedgers,
-    /// With their states, where the records have them.
+    /// The cursors by name, each with its state if the metadata record contains it.
     cursors: Vec<(String, Option<Cursor>)>,
-    /// When the subscription whose last consumer left first was used, in ms since 1970. A cursor that does not say
-    /// counts as 0: a visit starts its clock.
+    /// The last use of the subscription that has been unused longest, in ms since the Unix epoch. A cursor
+    /// without this time counts as 0, so that a maintenance visit starts its timer.
     longest_unused_ms: Option<u64>,
 }
 
-/// When a topic must be loaded to have something done.
+/// The time at which an unloaded topic must be loaded for maintenance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Never,
-    /// In ms since 1970.
+    /// Maintenance is due at this time, in ms since the Unix epoch.
     At(u64),
-    /// Only its ledgers tell: an owner has ended without closing it, or a cursor's state is too large for its record.
+    /// The records do not show the due time, because the last owner did not close the topic or a cursor's
+    /// state is too large for its record.
     Unknown,
 }
 
@@ -49,7 +50,11 @@ impl Due {
 }
 
 impl StoredTopic {
-    pub(super) fn new(name: &str, record: &Value, cursors: &[StoredCursor]) -> Result<StoredTopic, Unclear> {
+    pub(super) fn new(
+        name: &str,
+        record: &Value,
+        cursors: &[StoredCursor],
+    ) -> Result<StoredTopic, RecordError> {
         let ledgers = StoredLedgers::decode(name, &record.bytes)?;
         let state = |cursor: &StoredCursor| Ok((cursor.name.clone(), cursor.state(ledgers.list())?));
         let subscriptions = cursors.iter().filter(|cursor| !is_internal_cursor(&cursor.name));
@@ -58,7 +63,7 @@ impl StoredTopic {
         Ok(StoredTopic { ledgers, cursors, longest_unused_ms })
     }
 
-    fn is_clear(&self) -> bool {
+    fn has_complete_records(&self) -> bool {
         self.ledgers.is_closed() && self.cursors.iter().all(|(_, cursor)| cursor.is_some())
     }
 
@@ -67,7 +72,7 @@ impl StoredTopic {
         known.filter(|(name, _)| !is_internal_cursor(name))
     }
 
-    /// `None`: only the ledgers tell.
+    /// Returns the topic's statistics, or `None` if they cannot be derived without reading its ledgers.
     pub(super) fn figures(&self) -> Option<Figures> {
         let list = self.ledgers.list();
         let of = |(name, cursor): (&str, &Cursor)| SubscriptionFigures {
@@ -76,7 +81,7 @@ impl StoredTopic {
         };
         let oldest =
             self.slowest_subscription().map(|mark| list.next_after(mark)).filter(|first| list.holds(*first));
-        self.is_clear().then(|| Figures {
+        self.has_complete_records().then(|| Figures {
             oldest_ms: oldest.and_then(|first| list.estimated_time_ms(first, 0)).unwrap_or(0),
             storage_bytes: self.ledgers.size_bytes(),
             backlog_bytes: self.slowest_subscription().map_or(0, |mark| self.ledgers.bytes_after(mark)),
@@ -88,15 +93,16 @@ impl StoredTopic {
         self.subscriptions().map(|(_, cursor)| cursor.mark_delete()).min()
     }
 
-    /// The first entry that some subscription has not acknowledged is no older than this, in ms since 1970.
+    /// Returns a lower bound for the time of the oldest unacknowledged entry, in ms since the Unix epoch.
     fn oldest_ms(&self) -> Option<u64> {
         let list = self.ledgers.list();
         let first = list.next_after(self.slowest_subscription()?);
         list.last_confirmed().filter(|last| first <= *last).map(|_| list.span(first.ledger_id).0)
     }
 
-    /// `oldest_ms`: since when the first entry has been there that some subscription has not acknowledged, where that is known
-    /// better than by the times of ledgers. `unused_ms`: when the topic was last used.
+    /// Returns when the topic next needs trimming, expiry, backlog eviction or deletion. `oldest_ms` is the
+    /// time of the oldest unacknowledged entry, if it is known more precisely than from ledger timestamps.
+    /// `unused_ms` is when the topic was last used.
     pub(super) fn due(
         &self,
         policies: &TopicPolicies,
@@ -104,7 +110,7 @@ impl StoredTopic {
         unused_ms: u64,
         now_ms: u64,
     ) -> Due {
-        if !self.is_clear() {
+        if !self.has_complete_records() {
             return Due::Unknown;
         }
         let trim = self.trim_ms(policies, now_ms);
@@ -117,11 +123,12 @@ impl StoredTopic {
         let unsubscribes = policies.subscription_expiry.zip(self.longest_unused_ms);
         let unsubscribes = unsubscribes.map(|(age, since)| since.saturating_add(millis(age)));
         let unused_ms = self.ledgers.unused_since_ms().unwrap_or(unused_ms);
-        let goes = self.goes_after(policies).map(|age| unused_ms.saturating_add(millis(age)));
-        Due::Never.earlier(trim).earlier(expires).earlier(evicts).earlier(unsubscribes).earlier(goes)
+        let deletes = self.inactive_deletion_delay(policies).map(|age| unused_ms.saturating_add(millis(age)));
+        Due::Never.earlier(trim).earlier(expires).earlier(evicts).earlier(unsubscribes).earlier(deletes)
     }
 
-    /// When a ledger can be deleted, in ms since 1970. Single entries need no visit: they expire when the topic is loaded.
+    /// Returns when a ledger can next be deleted, in ms since the Unix epoch. Individual entries need no
+    /// maintenance, because they expire when the topic is loaded.
     fn trim_ms(&self, policies: &TopicPolicies, now_ms: u64) -> Option<u64> {
         let (list, cleanup, limits) = (self.ledgers.list(), policies.cleanup(), policies.retention_limits());
         let holding = self.cursors.iter().filter(|(name, _)| {
@@ -151,8 +158,8 @@ impl StoredTopic {
         Some((cursor.mark_delete(), CompactionSummary::of(cursor)))
     }
 
-    /// When the topic is to be compacted, in ms since 1970. `dirty_since_ms` is the time of the first entry that waits for it, where
-    /// that is known better than by the times of ledgers.
+    /// Returns when the topic is due for compaction, in ms since the Unix epoch. `dirty_since_ms` is the time
+    /// of the first uncompacted entry, if it is known more precisely than from ledger timestamps.
     pub(super) fn compaction_ms(&self, policies: &TopicPolicies, dirty_since_ms: Option<u64>) -> Option<u64> {
         let list = self.ledgers.list();
         let (mark, summary) = self.compaction().unwrap_or((list.earliest(), CompactionSummary::default()));
@@ -168,9 +175,9 @@ impl StoredTopic {
         log.into_iter().chain(summary.tombstone_due_ms(&rules)).min()
     }
 
-    /// For how long the topic must not be used to be deleted. One that goes only without any message is looked at when it is
-    /// in memory for something else.
-    fn goes_after(&self, policies: &TopicPolicies) -> Option<Duration> {
+    /// Returns how long the topic must be inactive before it is deleted, or `None` if it does not qualify.
+    /// The rule that deletes only empty topics is checked only when the topic is loaded for another reason.
+    fn inactive_deletion_delay(&self, policies: &TopicPolicies) -> Option<Duration> {
         let rule = policies.inactive?;
         let is_free = match rule.keeps {
             Keeps::Backlogs => {

@@ -1,4 +1,4 @@
-//! What a topic's records tell, as its last owner left them.
+//! Tests the statistics and due times that are derived from an unloaded topic's records.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::stored_topic::{Due, StoredTopic};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Thirty entries in three ledgers, closed.
+/// Writes thirty entries in three closed ledgers, and returns their positions.
 async fn topic(cluster: &Cluster) -> Vec<Position> {
     let mut positions = Vec::new();
     for round in 0..3 {
@@ -32,7 +32,7 @@ async fn subscribe(cluster: &Cluster, name: &str, acked: Position) {
     drop(created.await.expect("a cursor"));
 }
 
-async fn look(cluster: &Cluster) -> StoredTopic {
+async fn read_stored(cluster: &Cluster) -> StoredTopic {
     let topic: TopicName = "persistent://public/default/topic".parse().expect("a name");
     let records = TopicRecords::read(&cluster.env.metadata, &topic).await.expect("records");
     StoredTopic::new(topic.as_str(), &records.ledgers.expect("a topic"), &records.cursors)
@@ -40,12 +40,12 @@ async fn look(cluster: &Cluster) -> StoredTopic {
 }
 
 #[tokio::test]
-async fn records_tell_backlogs_and_what_is_due_without_opening_anything() {
+async fn backlogs_and_due_times_are_derived_without_opening_ledgers() {
     let cluster = Cluster::start().await;
     let positions = topic(&cluster).await;
     subscribe(&cluster, "ahead", positions[27]).await;
     subscribe(&cluster, "behind", positions[9]).await;
-    let stored = look(&cluster).await;
+    let stored = read_stored(&cluster).await;
     let backlog = |name: &str, backlog| SubscriptionFigures { name: name.into(), backlog };
     let Figures { storage_bytes, backlog_bytes, subscriptions, .. } = stored.figures().expect("figures");
     assert_eq!(*subscriptions, [backlog("ahead", 2), backlog("behind", 20)]);
@@ -57,9 +57,13 @@ async fn records_tell_backlogs_and_what_is_due_without_opening_anything() {
     let due = |policies: TopicPolicies| stored.due(&policies, None, now_ms, now_ms);
     let soon =
         |due: Due| matches!(due, Due::At(at) if at > now_ms && at <= now_ms + HOUR.as_millis() as u64 + 1);
-    assert_eq!(due(TopicPolicies::default()), Due::At(now_ms), "the first ledger has been read by both");
+    assert_eq!(
+        due(TopicPolicies::default()),
+        Due::At(now_ms),
+        "both subscriptions have consumed the first ledger"
+    );
     let keeps = TopicPolicies { retention: kept, ..Default::default() };
-    assert!(soon(due(keeps.clone())), "it goes when its time is over");
+    assert!(soon(due(keeps.clone())), "the ledger is deleted when its retention has passed");
     let for_ever =
         TopicPolicies { retention: Retention { time: None, size_bytes: None }, ..Default::default() };
     assert_eq!(due(for_ever.clone()), Due::Never);
@@ -68,7 +72,7 @@ async fn records_tell_backlogs_and_what_is_due_without_opening_anything() {
     assert_eq!(
         due(TopicPolicies { age_quota: Some(old), ..for_ever.clone() }),
         Due::Never,
-        "nobody produces"
+        "a quota that only blocks producers needs no maintenance"
     );
     let evicts = TopicPolicies { storage_quota: quota(1, QuotaAction::Evict), ..for_ever.clone() };
     assert_eq!(due(evicts), Due::At(now_ms));
@@ -80,21 +84,21 @@ async fn records_tell_backlogs_and_what_is_due_without_opening_anything() {
 }
 
 #[tokio::test]
-async fn what_nobody_subscribes_to_stays_and_what_was_not_closed_has_to_be_opened() {
+async fn a_topic_without_subscriptions_is_kept_and_an_unclosed_one_must_be_loaded() {
     let cluster = Cluster::start().await;
     let positions = topic(&cluster).await;
     let now_ms = cluster.env.clock.unix_ms();
-    let due = async || look(&cluster).await.due(&TopicPolicies::default(), None, now_ms, now_ms);
+    let due = async || read_stored(&cluster).await.due(&TopicPolicies::default(), None, now_ms, now_ms);
     let mut ml = cluster.open(small_ledgers()).await;
     ml.trim(None);
     ml.close().await.expect("closed");
-    assert_eq!(due().await, Due::Never, "its last ledger is for who comes");
+    assert_eq!(due().await, Due::Never, "the last ledger is kept for future subscriptions");
     subscribe(&cluster, "s", positions[29]).await;
-    assert_eq!(due().await, Due::At(now_ms), "it has been read by everybody");
+    assert_eq!(due().await, Due::At(now_ms), "every subscription has consumed the ledger");
     let mut ml = cluster.open(small_ledgers()).await;
     append(&mut ml, 30..31).await;
     assert_eq!(due().await, Due::Unknown);
-    assert_eq!(look(&cluster).await.figures(), None);
+    assert_eq!(read_stored(&cluster).await.figures(), None);
     drop(ml);
     cluster.stop().await;
 }
@@ -106,7 +110,7 @@ async fn retention_of_the_last_ledger_and_compaction_are_due_without_a_subscript
     let mut ml = cluster.open(small_ledgers()).await;
     ml.trim(None);
     ml.close().await.expect("closed");
-    let (stored, now_ms) = (look(&cluster).await, cluster.env.clock.unix_ms());
+    let (stored, now_ms) = (read_stored(&cluster).await, cluster.env.clock.unix_ms());
     let kept =
         TopicPolicies { retention: Retention { time: Some(HOUR), size_bytes: None }, ..Default::default() };
     assert!(matches!(stored.due(&kept, None, now_ms, now_ms), Due::At(at) if at > now_ms));

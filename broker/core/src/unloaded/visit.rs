@@ -1,4 +1,4 @@
-//! Loads topics for which something is due, waits until it is done, and lets them leave memory again.
+//! Loads the topics whose maintenance is due, waits for the maintenance to finish, and unloads them again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,57 +8,58 @@ use magnetar_broker_log::trouble::Trouble;
 use magnetar_common::topic_name::TopicName;
 
 use super::stored_topic::Due;
-use super::{Figures, Left, RETRY_AFTER, later, look_again, rest};
+use super::{Figures, RETRY_DELAY, VisitResult, inspect_topic, later, pause_after_work};
 use crate::namespace::{LoadError, Purpose};
 use crate::service::BrokerService;
 
-/// Topics visited at a time.
-const AT_A_TIME: usize = 4;
+/// Maximum number of topics that are loaded for maintenance concurrently.
+const CONCURRENCY: usize = 4;
 
-/// Topics visited in a round.
-const A_ROUND: usize = 32;
+/// Maximum number of topics that are loaded for maintenance in one round.
+const VISITS_PER_ROUND: usize = 32;
 
-/// How long a topic may take for what is due. Then it stays in memory until it has been idle for a while.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for a topic's maintenance. After it, the topic stays loaded until it is unloaded as idle.
+const VISIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Between two looks at whether it is done.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Interval between checks of whether a topic's maintenance has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-static UNVISITED: Trouble = Trouble::new("load topics for which something is due");
+static VISIT_FAILURES: Trouble = Trouble::new("load topics for maintenance");
 
-/// Visits some of the topics that are due.
+/// Runs maintenance on up to `VISITS_PER_ROUND` topics that are due.
 pub(super) async fn visit_due(service: &Arc<BrokerService>) {
-    let due = service.unloaded.due(service.clock.unix_ms(), A_ROUND);
-    for some in due.chunks(AT_A_TIME) {
+    let due = service.unloaded.due(service.clock.unix_ms(), VISITS_PER_ROUND);
+    for some in due.chunks(CONCURRENCY) {
         let began = service.clock.now();
         let visit = |topic| async move {
             match visit(service, topic).await {
-                Ok(left) => {
-                    UNVISITED.worked();
-                    look_again(service, topic, left).await;
+                Ok(visited) => {
+                    VISIT_FAILURES.worked();
+                    inspect_topic(service, topic, visited).await;
                 }
                 Err(LoadError::NotServed(_) | LoadError::NotFound(_) | LoadError::UnknownNamespace(_)) => {
                     service.unloaded.forget(topic);
                 }
                 Err(error) => {
-                    UNVISITED.failed(service.clock.now(), topic.as_str(), &error);
+                    VISIT_FAILURES.failed(service.clock.now(), topic.as_str(), &error);
                     let now_ms = service.clock.unix_ms();
-                    service.unloaded.note(topic.clone(), None, Due::At(later(now_ms, RETRY_AFTER)), now_ms);
+                    service.unloaded.note(topic.clone(), None, Due::At(later(now_ms, RETRY_DELAY)), now_ms);
                 }
             }
         };
-        stream::iter(some).for_each_concurrent(AT_A_TIME, visit).await;
-        rest(service, began).await;
+        stream::iter(some).for_each_concurrent(CONCURRENCY, visit).await;
+        pause_after_work(service, began).await;
     }
 }
 
-/// What the topic said when it left; `None`: it is in use, or not done yet.
-async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option<Left>, LoadError> {
+/// Loads a topic for maintenance and unloads it again. Returns its final state, or `None` if the topic is in
+/// use or did not finish in time.
+async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option<VisitResult>, LoadError> {
     if service.topics.get(topic).is_some() {
         return Ok(None);
     }
     let handle = service.topics.get_or_load_for(topic, false, Purpose::Tidy).await?;
-    let end = service.clock.now() + PATIENCE;
+    let end = service.clock.now() + VISIT_TIMEOUT;
     let at_rest = loop {
         if let Some(at_rest) = handle.at_rest().await? {
             break at_rest;
@@ -66,7 +67,7 @@ async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option
         if service.clock.now() >= end {
             return Ok(None);
         }
-        service.clock.sleep(LOOK_EVERY).await;
+        service.clock.sleep(POLL_INTERVAL).await;
     };
     let unused_ms = service.unloaded.unused_ms(topic).unwrap_or(u64::MAX);
     let before = Duration::from_millis(service.clock.unix_ms().saturating_sub(unused_ms));
@@ -79,5 +80,5 @@ async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option
         return Ok(None);
     }
     service.topics.ignore_departure(topic);
-    Ok(Some(Left { figures, at_rest, dirty_since_ms }))
+    Ok(Some(VisitResult { figures, at_rest, dirty_since_ms }))
 }

@@ -1,6 +1,8 @@
-//! The state of one relay connection: its queued frames, its open requests, and its producers and consumers.
+//! Holds the state of one relay connection: its queued frames, its pending requests, and its producers and
+//! consumers.
 //!
-//! Commands can be queued at once. The task in `socket` connects, writes them, and passes the answers back.
+//! Commands can be queued before the connection is established. The task in `socket` connects, writes the
+//! commands, and passes the responses back.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -18,10 +20,12 @@ use tokio::sync::{Notify, oneshot};
 use super::output::Output;
 use crate::client::ClientError;
 
-/// The connection is closed when commands take this much beyond the budget of its entries, because the owner does not read them.
+/// Maximum size of queued commands beyond the connection's entry budget. Exceeding it means that the owner is
+/// not reading, and closes the connection.
 const COMMAND_BYTES_MAX: usize = 16 << 20;
 
-/// Receives what the owner's topic reports to one producer or consumer, in order. It must not block.
+/// A callback that receives the events of one producer or consumer from the owner's topic, in order. It must
+/// not block.
 pub(in crate::client) type Listener = Arc<dyn Fn(Told) + Send + Sync>;
 
 type Reply = oneshot::Sender<Result<Command, ClientError>>;
@@ -31,7 +35,7 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// Entries are charged to this budget until they have a receipt.
     pub(super) budget: ByteBudget,
-    /// Requests, producers and consumers share one series of ids.
+    /// The next id. Requests, producers and consumers share one sequence of ids.
     next_id: AtomicU64,
     state: Mutex<State>,
     /// Wakes the writer.
@@ -43,9 +47,9 @@ struct State {
     output: Output,
     requests: HashMap<u64, Reply>,
     members: HashMap<u64, (Attached, Listener)>,
-    /// The limit that the owner has announced.
+    /// The maximum message size that the owner has announced.
     message_bytes_max: Option<usize>,
-    /// A producer or consumer has joined since the last call of [`Connection::close_if_unused`].
+    /// Whether a producer or consumer has joined since the last call of [`Connection::close_if_unused`].
     was_used: bool,
     /// The reason why the connection is closed.
     failure: Option<ClientError>,
@@ -55,7 +59,7 @@ struct State {
 pub(super) struct Member {
     pub(super) connection: Arc<Connection>,
     pub(super) id: u64,
-    /// `None` once the owner has been asked to close it.
+    /// The producer or consumer to close, or `None` once the close command has been sent.
     attached: Option<Attached>,
 }
 
@@ -82,7 +86,7 @@ impl Connection {
         ClientError::Unreachable { address: self.address.clone(), reason: reason.to_string() }
     }
 
-    /// Adds a producer or consumer. Its listener is told `Detached` when the connection closes.
+    /// Adds a producer or consumer. Its listener receives `Detached` when the connection closes.
     pub(super) fn join(
         self: Arc<Self>,
         kind: fn(u64) -> Attached,
@@ -99,7 +103,7 @@ impl Connection {
         Ok(Member { connection: self, id, attached: Some(kind(id)) })
     }
 
-    /// Sends the command that `command` builds from a request id, and returns the answer.
+    /// Sends the command that `command` builds from a request id, and returns the response.
     pub(super) async fn request(&self, command: impl FnOnce(u64) -> Command) -> Result<Command, ClientError> {
         let request_id = self.next_id();
         let (reply, answer) = oneshot::channel();
@@ -134,7 +138,7 @@ impl Connection {
         if queued_bytes == 0 {
             self.queued.notify_one();
         } else if queued_bytes > self.budget.limit() + COMMAND_BYTES_MAX {
-            self.close(self.unreachable("it does not read its connection"));
+            self.close(self.unreachable("the broker has stopped reading from the connection"));
         }
     }
 
@@ -159,7 +163,7 @@ impl Connection {
         self.state.lock().message_bytes_max = connected.max_message_size.and_then(|max| max.try_into().ok());
     }
 
-    pub(super) fn on_answer(&self, request_id: u64, answer: Result<Command, ClientError>) {
+    pub(super) fn on_response(&self, request_id: u64, answer: Result<Command, ClientError>) {
         let reply = self.state.lock().requests.remove(&request_id);
         if let Some(reply) = reply {
             // The caller may have been cancelled.
@@ -167,14 +171,15 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_told(&self, member: u64, told: Told) {
+    pub(super) fn on_event(&self, member: u64, event: Told) {
         let listener = self.state.lock().members.get(&member).map(|(_, listener)| Arc::clone(listener));
         if let Some(listener) = listener {
-            listener(told);
+            listener(event);
         }
     }
 
-    /// Closes the connection if it has had no producer or consumer since the previous call. Forgets cancelled requests.
+    /// Closes the connection if it has had no producer or consumer since the previous call. Also removes
+    /// cancelled requests.
     pub(super) fn close_if_unused(&self) {
         let mut state = self.state.lock();
         state.requests.retain(|_, reply| !reply.is_closed());
@@ -214,7 +219,8 @@ impl Member {
     /// Returns when the owner has removed the producer or consumer, or the connection has closed.
     pub(super) async fn close(mut self) {
         if let Some(attached) = self.attached.take() {
-            // After an error the owner drops it together with the connection.
+            // An error can be ignored, because the owner then drops the producer or consumer together with
+            // the connection.
             let _ = self.connection.request(|request_id| close_command(attached, request_id)).await;
         }
     }

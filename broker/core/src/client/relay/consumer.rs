@@ -1,4 +1,4 @@
-//! A consumer of another broker's topic.
+//! Implements a consumer of a topic that another broker owns.
 
 use std::sync::Arc;
 
@@ -16,36 +16,37 @@ use crate::client::{ClientError, ConsumerOptions};
 use crate::namespace::{LoadError, Owner};
 use crate::service::BrokerService;
 
-/// The limit for entries that have arrived and were not received yet. The permits keep a consumer far below it unless messages
-/// suddenly grow. A consumer that reaches it is detached, and gets the dropped entries again when it has subscribed again.
+/// Maximum size of the entries that have arrived but were not yet returned to the caller. Permits keep a
+/// consumer far below this limit unless messages suddenly grow. A consumer that reaches it is detached, and
+/// the dropped entries are redelivered after it resubscribes.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 pub(in crate::client) struct RemoteConsumer {
     member: Member,
-    told: mpsc::UnboundedReceiver<Told>,
+    events: mpsc::UnboundedReceiver<Told>,
     inbox: Arc<Inbox>,
 }
 
 struct Inbox {
-    told: mpsc::UnboundedSender<Told>,
-    /// `None` after the limit was reached.
+    events: mpsc::UnboundedSender<Told>,
+    /// The size of the queued entries, or `None` after `QUEUED_BYTES_MAX` was reached.
     queued_bytes: Mutex<Option<usize>>,
 }
 
 impl Inbox {
-    fn push(&self, mut told: Told) {
+    fn push(&self, mut event: Told) {
         let mut queued = self.queued_bytes.lock();
         let Some(bytes) = *queued else { return };
-        if let Told::Delivered(delivery) = &told {
+        if let Told::Delivered(delivery) = &event {
             if bytes < QUEUED_BYTES_MAX {
                 *queued = Some(bytes + delivery.bytes.len());
             } else {
                 *queued = None;
-                told = Told::Detached { attached: Attached::Consumer(delivery.consumer_id), next: None };
+                event = Told::Detached { attached: Attached::Consumer(delivery.consumer_id), next: None };
             }
         }
         // The consumer may have been dropped.
-        let _ = self.told.send(told);
+        let _ = self.events.send(event);
     }
 }
 
@@ -56,35 +57,36 @@ impl RemoteConsumer {
         topic: &TopicName,
         options: &ConsumerOptions,
     ) -> Result<Self, ClientError> {
-        let (sender, told) = mpsc::unbounded_channel();
-        let inbox = Arc::new(Inbox { told: sender, queued_bytes: Mutex::new(Some(0)) });
+        let (sender, events) = mpsc::unbounded_channel();
+        let inbox = Arc::new(Inbox { events: sender, queued_bytes: Mutex::new(Some(0)) });
         let filled = Arc::clone(&inbox);
         let connection = connection_to(service, owner, topic, Traffic::Consumers)?;
-        let member = connection.join(Attached::Consumer, Arc::new(move |told| filled.push(told)))?;
+        let member = connection.join(Attached::Consumer, Arc::new(move |event| filled.push(event)))?;
         let command = |request_id| subscribe_command(topic, options, member.id, request_id);
         match member.connection.request(command).await {
-            Ok(_) => Ok(RemoteConsumer { member, told, inbox }),
+            Ok(_) => Ok(RemoteConsumer { member, events, inbox }),
             Err(ClientError::Topic(TopicError::NotFound)) => Err(LoadError::NotFound(topic.clone()).into()),
             Err(error) => Err(error),
         }
     }
 
-    /// Cancel-safe.
+    /// Returns the next event from the topic's owner. Cancel-safe.
     pub(in crate::client) async fn next(&mut self) -> Told {
-        let told = self.told.recv().await.expect("the inbox holds the sender");
-        if let Told::Delivered(delivery) = &told
+        let event = self.events.recv().await.expect("the inbox holds the sender");
+        if let Told::Delivered(delivery) = &event
             && let Some(bytes) = self.inbox.queued_bytes.lock().as_mut()
         {
             *bytes -= delivery.bytes.len();
         }
-        told
+        event
     }
 
     pub(in crate::client) fn flow(&self, message_permits: u32) {
         self.member.connection.send(api::CommandFlow { consumer_id: self.member.id, message_permits }.into());
     }
 
-    /// The owner answers with `Told::Acknowledged` and this request id.
+    /// Sends an acknowledgement. The owner responds with an `Acknowledged` event that carries this request
+    /// id.
     pub(in crate::client) fn acknowledge(&self, acks: Acks, request_id: u64) {
         let ack_type = if acks.cumulative { AckType::Cumulative } else { AckType::Individual };
         self.member.connection.send(Command::from(api::CommandAck {
@@ -145,8 +147,8 @@ mod tests {
 
     #[test]
     fn a_full_inbox_detaches_its_consumer_and_accepts_nothing_more() {
-        let (sender, mut told) = mpsc::unbounded_channel();
-        let inbox = Inbox { told: sender, queued_bytes: Mutex::new(Some(0)) };
+        let (sender, mut events) = mpsc::unbounded_channel();
+        let inbox = Inbox { events: sender, queued_bytes: Mutex::new(Some(0)) };
         for size in [QUEUED_BYTES_MAX, 1, 1] {
             inbox.push(Told::Delivered(Delivery {
                 consumer_id: 0,
@@ -158,8 +160,8 @@ mod tests {
                 epoch: None,
             }));
         }
-        assert!(matches!(told.try_recv(), Ok(Told::Delivered(_))));
-        assert!(matches!(told.try_recv(), Ok(Told::Detached { .. })));
-        assert!(told.try_recv().is_err());
+        assert!(matches!(events.try_recv(), Ok(Told::Delivered(_))));
+        assert!(matches!(events.try_recv(), Ok(Told::Detached { .. })));
+        assert!(events.try_recv().is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! The relay: producers and consumers of topics that other brokers own.
+//! Implements the relay, which connects producers and consumers to topics that other brokers own.
 //!
-//! The relay is a client of the owner's Pulsar port and logs in with this broker's credentials. It uses standard commands only, so
-//! the owner may run any release. It must never retry by itself: a broken connection detaches its producers and consumers, and
-//! they decide what to send again.
+//! The relay is a client of the owner's Pulsar port and logs in with this broker's credentials. It uses only
+//! standard commands, so the owner may run any release. The relay must never retry by itself: a broken
+//! connection detaches its producers and consumers, and they decide what to resend.
 
 mod connection;
 mod consumer;
@@ -30,18 +30,19 @@ use crate::namespace::{Asked, Located, Owner, StoreError};
 use crate::service::BrokerService;
 use crate::service::peers::{PeerClient, TLS_MISMATCH};
 
-/// The number of connections to one broker at which further tenants share theirs.
+/// Maximum number of per-tenant connections to one broker. Further tenants share a connection.
 const TENANT_CONNECTIONS_MAX: usize = 32;
 
-/// A connection's budget for entries without a receipt is this fraction of the publish budget. It is a budget of its own: if two
-/// brokers filled their publish budgets with entries for each other, neither could accept the other's.
+/// The publish budget divided by this number is a relay connection's budget for entries without a receipt.
+/// The budget is separate: if two brokers filled their publish budgets with entries for each other, neither
+/// could accept the other's entries.
 const BUDGET_DIVISOR: usize = 32;
 
-/// A topic's owner is remembered this long, so that a series of requests costs one lookup.
+/// How long a topic's owner is cached, so that a series of requests needs only one lookup.
 const OWNER_TTL: Duration = Duration::from_secs(1);
 const OWNERS_MAX: usize = 4_096;
 
-/// Clients inside the broker are numbered from here. The ids of network connections count up from 0.
+/// The first connection id of clients inside the broker. The ids of network connections count up from 0.
 const FIRST_CLIENT_ID: u64 = 1 << 63;
 
 /// The pool of connections to other brokers.
@@ -52,12 +53,12 @@ pub(crate) struct Relay {
     clients: AtomicU64,
 }
 
-/// An owner stops reading a connection whose entries it throttles. Separate connections keep that from delaying other tenants, and
-/// from delaying acknowledgements.
+/// The key of a pooled connection. An owner stops reading a connection whose entries it throttles, so
+/// separate connections keep throttling from delaying other tenants and acknowledgements.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Lane {
     address: String,
-    /// `None` for the connection that tenants share when there are too many.
+    /// The tenant, or `None` for the connection that tenants share beyond `TENANT_CONNECTIONS_MAX`.
     tenant: Option<String>,
     traffic: Traffic,
 }
@@ -74,7 +75,7 @@ struct KnownOwner {
 }
 
 impl Relay {
-    /// Makes the next attempt look the topic up.
+    /// Removes the topic's cached owner, so that the next attempt does a lookup.
     pub(super) fn forget_owner(&self, topic: &TopicName) {
         self.owners.lock().remove(topic);
     }
@@ -120,7 +121,8 @@ impl Drop for Relay {
 }
 
 impl BrokerService {
-    /// Returns an id for a producer or consumer inside the broker. No other client has or had it.
+    /// Returns an id for a producer or consumer inside the broker. The id is unique for the lifetime of the
+    /// process.
     pub fn new_client_id(&self) -> ConnectionId {
         ConnectionId(FIRST_CLIENT_ID + self.relay.clients.fetch_add(1, Ordering::Relaxed))
     }
@@ -133,7 +135,7 @@ impl BrokerService {
         if let Some(owner) = self.relay.known_owner(topic, self.clock.now()) {
             return Ok(Some(owner));
         }
-        let unassigned = || StoreError::Unplaced(format!("no broker serves topic {topic} yet; try again"));
+        let unassigned = || StoreError::Unplaced(format!("no broker serves topic {topic} yet; retry later"));
         let owner = match self.ownership.locate(topic, Asked::default()).await? {
             Located::Serves(owner) => owner,
             Located::Ask { .. } => self.serving(topic).await.ok_or_else(unassigned)?,

@@ -1,4 +1,4 @@
-//! The frames that wait to be written to a relay connection.
+//! Buffers the frames that are waiting to be written to a relay connection.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -7,11 +7,12 @@ use bytes::{Bytes, BytesMut};
 use magnetar_common::budget::Ticket;
 use magnetar_proto::pulsar::{Command, frame};
 
-/// A payload up to this size is copied behind its header, which costs less than a slice of its own in the system call.
+/// Maximum size of a payload that is copied behind its header. Copying a small payload costs less than a
+/// separate slice in the vectored write.
 const COPIED_BYTES_MAX: usize = 2 << 10;
 
-/// A larger buffer is freed after it has been written.
-const KEPT_BYTES_MAX: usize = 256 << 10;
+/// Maximum buffer capacity that is kept for reuse. A larger buffer is freed after it has been written.
+const RETAINED_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Output {
@@ -19,7 +20,8 @@ pub(super) struct Output {
     buffer: BytesMut,
     /// Large payloads, each with the offset in `buffer` at which it belongs.
     payloads: Vec<(usize, Bytes)>,
-    /// Entries stay charged until they are written, even if their producer has been dropped.
+    /// The memory charges of the queued entries. Entries stay charged until they are written, even if their
+    /// producer has been dropped.
     tickets: Vec<Arc<Ticket>>,
 }
 
@@ -58,7 +60,7 @@ impl Output {
     }
 
     pub(super) fn clear(&mut self) {
-        if self.buffer.capacity() > KEPT_BYTES_MAX {
+        if self.buffer.capacity() > RETAINED_BYTES_MAX {
             self.buffer = BytesMut::new();
         }
         self.buffer.clear();

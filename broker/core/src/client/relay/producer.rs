@@ -1,4 +1,4 @@
-//! A producer on another broker's topic.
+//! Implements a producer on a topic that another broker owns.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(in crate::client) struct RemoteProducer {
 }
 
 impl RemoteProducer {
-    /// Returns the producer and the name that the topic knows it by.
+    /// Opens a producer at the topic's owner. Returns the producer and its name on the topic.
     pub(in crate::client) async fn open(
         service: &BrokerService,
         owner: &Owner,
@@ -34,11 +34,12 @@ impl RemoteProducer {
         listener: Listener,
     ) -> Result<(Self, String), ClientError> {
         if options.format != Format::Pulsar {
-            let reason =
-                "only entries in Pulsar's format can be relayed; send this one to the topic's broker";
+            let reason = "only entries in Pulsar's format can be relayed; send this entry to the broker that owns \
+                 the topic";
             return Err(TopicError::NotAllowed(reason.into()).into());
         }
-        // The owner applies the namespace's rule for clients to the subscription in a PRODUCER command.
+        // The owner applies the namespace's auto-creation policy to the subscription in a PRODUCER command.
+        // If that policy forbids it, the subscription is created through the admin API.
         let needs_admin_call =
             options.subscription.is_some() && !service.may_create_subscription(topic).await?;
         let schema = declared_schema(service, topic, options.schema).await?;
@@ -60,7 +61,11 @@ impl RemoteProducer {
         };
         let name = match member.connection.request(command).await {
             Ok(Command::ProducerSuccess(success)) => success.producer_name,
-            Ok(_) => return Err(member.connection.unreachable("it did not answer PRODUCER")),
+            Ok(_) => {
+                return Err(member
+                    .connection
+                    .unreachable("the broker sent an unexpected response to PRODUCER"));
+            }
             Err(ClientError::Topic(TopicError::NotFound)) => {
                 return Err(LoadError::NotFound(topic.clone()).into());
             }
@@ -77,7 +82,8 @@ impl RemoteProducer {
         &self.member.connection.budget
     }
 
-    /// Queues an entry. One that is too large is refused here, because the owner would close the connection for all its producers.
+    /// Queues an entry. An oversized entry is rejected here, because the owner would close the connection for
+    /// all its producers.
     pub(in crate::client) fn send(
         &self,
         sequence_id: u64,
@@ -97,8 +103,9 @@ impl RemoteProducer {
     }
 }
 
-/// Returns the schema for the PRODUCER command. An owner that enforces a schema refuses a command without one, also if the entries
-/// have passed the schema policies on this broker. Naming a schema that the topic already has changes nothing there.
+/// Returns the schema for the PRODUCER command. An owner that enforces a schema rejects a command without
+/// one, even if the entries have passed the schema policies on this broker. Declaring a schema that the topic
+/// already has changes nothing at the owner.
 async fn declared_schema(
     service: &BrokerService,
     topic: &TopicName,

@@ -1,4 +1,5 @@
-//! The task of one relay connection: it logs in, writes the queued frames, reads the answers, and detects a dead owner.
+//! Runs the task of one relay connection, which logs in, writes the queued frames, reads the responses, and
+//! detects a dead owner.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::wire;
 use crate::client::ClientError;
 use crate::service::peers::PeerClient;
 
-/// The owner shows this in the statistics of relayed producers and consumers.
+/// The client version that the owner shows in the statistics of relayed producers and consumers.
 const CLIENT_VERSION: &str = concat!("Magnetar-relay-", env!("CARGO_PKG_VERSION"));
 const PROTOCOL_VERSION: i32 = 21;
 
@@ -27,19 +28,21 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TICK: Duration = Duration::from_secs(5);
 
-/// The owner counts as dead after this many ticks without a byte. An owner that has paused reading still pings every 10 s.
+/// Number of ticks without a received byte after which the owner is considered dead. An owner that has paused
+/// reading still pings every 10 s.
 const SILENT_TICKS_MAX: u32 = 4;
 
-/// An unused connection is closed after one or two periods of this many ticks.
+/// Number of ticks between idle checks. An unused connection is closed after one or two such periods.
 const IDLE_TICKS: u32 = 6;
 
-/// A stored entry can exceed the limit for messages: it may be a dead letter, a converted Kafka batch, or older than the limit.
+/// Maximum size of a received frame. A stored entry can exceed the message size limit: it may be a dead
+/// letter, a converted Kafka batch, or older than the limit.
 const FRAME_BYTES_MAX: usize = 128 << 20;
 
 /// Runs until the connection fails or is closed.
 pub(super) async fn run(connection: Arc<Connection>, peers: PeerClient) {
     let Err(error) = serve(&connection, &peers).await;
-    tracing::debug!(broker = connection.address, %error, "a relay connection has ended");
+    tracing::debug!(broker = connection.address, %error, "relay connection closed; its producers and consumers are detached");
     connection.close(error);
 }
 
@@ -81,10 +84,10 @@ async fn connect<'a>(
         Command::Connected(connected) => connection.on_connected(&connected),
         Command::Error(error) => {
             let reason =
-                format!("broker {} refused this broker's login: {}", connection.address, error.message);
+                format!("broker {} rejected this broker's login: {}", connection.address, error.message);
             return Err(wire::topic_error(error.error(), reason).into());
         }
-        _ => return Err(connection.unreachable("it did not answer CONNECT")),
+        _ => return Err(connection.unreachable("the broker sent an unexpected response to CONNECT")),
     }
     Ok((reader, writer))
 }
@@ -115,7 +118,7 @@ impl Reader<'_> {
             }
             if self.half.read_buf(&mut self.buffer).await.map_err(|error| connection.unreachable(error))? == 0
             {
-                return Err(connection.unreachable("it closed the connection"));
+                return Err(connection.unreachable("the broker closed the connection"));
             }
             self.silent_ticks.store(0, Ordering::Relaxed);
         }
@@ -138,19 +141,22 @@ async fn read(
             })),
             Command::Success(api::CommandSuccess { request_id, .. })
             | Command::ProducerSuccess(api::CommandProducerSuccess { request_id, .. }) => {
-                connection.on_answer(request_id, Ok(command));
+                connection.on_response(request_id, Ok(command));
             }
-            Command::Error(error) => connection.on_answer(error.request_id, Err(wire::request_error(error))),
+            Command::Error(error) => {
+                connection.on_response(error.request_id, Err(wire::request_error(error)))
+            }
             other => {
-                if let Some((member, told)) = wire::told(other, payload) {
-                    connection.on_told(member, told);
+                if let Some((member, event)) = wire::to_event(other, payload) {
+                    connection.on_event(member, event);
                 }
             }
         }
     }
 }
 
-/// Writes everything that was queued during the previous write at once.
+/// Writes queued frames to the socket. All frames that were queued during one write are sent together in the
+/// next.
 async fn write(connection: &Connection, mut writer: WriteHalf) -> Result<Infallible, ClientError> {
     let mut output = Output::default();
     loop {
@@ -175,7 +181,9 @@ async fn keep_alive(
             }
             match silent_ticks.fetch_add(1, Ordering::Relaxed) + 1 {
                 1 => {}
-                SILENT_TICKS_MAX => return Err(connection.unreachable("it does not answer pings")),
+                SILENT_TICKS_MAX => {
+                    return Err(connection.unreachable("the broker does not respond to pings"));
+                }
                 _ => connection.send(api::CommandPing {}.into()),
             }
         }

@@ -1,4 +1,4 @@
-//! Relay connections against a scripted owner, on a clock that the test moves.
+//! Tests relay connections against a scripted owner, with a manual clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::{Lane, Relay, TENANT_CONNECTIONS_MAX, Traffic};
 use crate::service::peers::PeerClient;
 
-struct Scene {
+struct Fixture {
     relay: Relay,
     peers: PeerClient,
     clock: Arc<ManualClock>,
@@ -26,18 +26,23 @@ struct Scene {
 }
 
 /// The owner's end of a connection.
-struct Accepted {
+struct OwnerConnection {
     stream: Stream,
     buffer: BytesMut,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(credentials: CredentialsFrom) -> Self {
         let clock = ManualClock::new();
         let network = Arc::new(PrivateNetwork::default());
         let port = network.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let environment = Environment { network, clock: Arc::clone(&clock) as _, ..Environment::system() };
-        Scene { relay: Relay::default(), peers: PeerClient::new(environment, None, credentials), clock, port }
+        Fixture {
+            relay: Relay::default(),
+            peers: PeerClient::new(environment, None, credentials),
+            clock,
+            port,
+        }
     }
 
     fn connection(&self, tenant: &str, traffic: Traffic) -> Arc<Connection> {
@@ -46,8 +51,9 @@ impl Scene {
     }
 
     /// Accepts a login, and returns when the connection has answered a ping.
-    async fn accept(&self) -> (Accepted, api::CommandConnect) {
-        let mut owner = Accepted { stream: self.port.accept().await.unwrap(), buffer: BytesMut::new() };
+    async fn accept(&self) -> (OwnerConnection, api::CommandConnect) {
+        let mut owner =
+            OwnerConnection { stream: self.port.accept().await.unwrap(), buffer: BytesMut::new() };
         let Some(Command::Connect(connect)) = owner.next().await else { panic!("expected CONNECT") };
         owner.send(api::CommandConnected::default().into()).await;
         owner.ping().await;
@@ -65,7 +71,7 @@ impl Scene {
     }
 }
 
-impl Accepted {
+impl OwnerConnection {
     /// Returns the next command that is not a ping, or `None` at the end of the connection.
     async fn next(&mut self) -> Option<Command> {
         loop {
@@ -94,8 +100,8 @@ impl Accepted {
 
 #[tokio::test]
 async fn an_owner_that_stops_pinging_counts_as_dead_and_its_producers_are_detached() {
-    let scene = Scene::new(CredentialsFrom::Nowhere).await;
-    let (sender, mut told) = mpsc::unbounded_channel();
+    let scene = Fixture::new(CredentialsFrom::Nowhere).await;
+    let (sender, mut events) = mpsc::unbounded_channel();
     let listener = Arc::new(move |event: Told| sender.send(event).unwrap());
     let member = scene.connection("a", Traffic::Producers).join(Attached::Producer, listener).unwrap();
     let (mut owner, _) = scene.accept().await;
@@ -103,15 +109,15 @@ async fn an_owner_that_stops_pinging_counts_as_dead_and_its_producers_are_detach
         scene.pass(10).await;
         owner.ping().await;
     }
-    assert!(told.is_empty());
+    assert!(events.is_empty());
     scene.pass(25).await;
-    assert!(matches!(told.try_recv(), Ok(Told::Detached { .. })));
+    assert!(matches!(events.try_recv(), Ok(Told::Detached { .. })));
     assert!(!Arc::ptr_eq(&member.connection, &scene.connection("a", Traffic::Producers)));
 }
 
 #[tokio::test]
 async fn a_connection_without_producers_is_closed_within_a_minute() {
-    let scene = Scene::new(CredentialsFrom::Nowhere).await;
+    let scene = Fixture::new(CredentialsFrom::Nowhere).await;
     let connection = scene.connection("a", Traffic::Producers);
     let (mut owner, _) = scene.accept().await;
     drop(Arc::clone(&connection).join(Attached::Producer, Arc::new(|_: Told| {})).unwrap());
@@ -129,7 +135,7 @@ async fn a_connection_without_producers_is_closed_within_a_minute() {
 async fn a_challenge_is_answered_with_the_renewed_token() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "first").unwrap();
-    let scene = Scene::new(CredentialsFrom::TokenFile(file.path().into())).await;
+    let scene = Fixture::new(CredentialsFrom::TokenFile(file.path().into())).await;
     let _connection = scene.connection("a", Traffic::Producers);
     let (mut owner, connect) = scene.accept().await;
     assert_eq!((connect.auth_method_name(), connect.auth_data()), ("token", &b"first"[..]));
@@ -141,7 +147,7 @@ async fn a_challenge_is_answered_with_the_renewed_token() {
 
 #[tokio::test]
 async fn tenants_have_their_own_connections_up_to_a_limit() {
-    let scene = Scene::new(CredentialsFrom::Nowhere).await;
+    let scene = Fixture::new(CredentialsFrom::Nowhere).await;
     let first = scene.connection("a", Traffic::Producers);
     assert!(Arc::ptr_eq(&first, &scene.connection("a", Traffic::Producers)));
     assert!(!Arc::ptr_eq(&first, &scene.connection("a", Traffic::Consumers)));

@@ -1,4 +1,5 @@
-//! Translates the owner's commands into the values that a local topic reports. No IO.
+//! Translates the owner's commands into the events and errors that a local topic reports. This module does no
+//! IO.
 
 use bytes::Bytes;
 use magnetar_broker_topic::{AckError, Attached, Delivery, Receipt, Told, TopicError};
@@ -8,8 +9,9 @@ use magnetar_proto::pulsar::api::{self, ServerError};
 
 use crate::client::ClientError;
 
-/// Returns the id of the producer or consumer that a command is for, and what it reports. Other commands return `None`.
-pub(super) fn told(command: Command, payload: Option<Bytes>) -> Option<(u64, Told)> {
+/// Converts a command into an event, and returns it with the id of its producer or consumer. Returns `None`
+/// for commands that are not events.
+pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64, Told)> {
     Some(match command {
         Command::SendReceipt(receipt) => {
             let producer_id = receipt.producer_id;
@@ -22,9 +24,9 @@ pub(super) fn told(command: Command, payload: Option<Bytes>) -> Option<(u64, Tol
             };
             (producer_id, Told::Receipt(receipt))
         }
-        Command::SendError(refusal) => {
-            let api::CommandSendError { producer_id, sequence_id, .. } = refusal;
-            let error = topic_error(refusal.error(), refusal.message);
+        Command::SendError(rejection) => {
+            let api::CommandSendError { producer_id, sequence_id, .. } = rejection;
+            let error = topic_error(rejection.error(), rejection.message);
             (producer_id, Told::Refused { producer_id, sequence_id, error })
         }
         Command::CloseProducer(api::CommandCloseProducer { producer_id, .. }) => {
@@ -68,7 +70,8 @@ pub(super) fn request_error(error: api::CommandError) -> ClientError {
 
 /// Returns the error that the owner's topic most likely raised. Several errors share a code.
 pub(super) fn topic_error(code: ServerError, message: String) -> TopicError {
-    // These variants add the prefix again when they are displayed.
+    // `Persistence` and `Metadata` add their prefix when they are displayed, so it is stripped here. These
+    // prefixes are matched across releases and must not change.
     let without = |prefix: &str| message.strip_prefix(prefix).unwrap_or(&message).to_owned();
     match code {
         ServerError::ServiceNotReady | ServerError::TooManyRequests => TopicError::NotReady(message),
@@ -91,7 +94,8 @@ pub(super) fn topic_error(code: ServerError, message: String) -> TopicError {
     }
 }
 
-/// Returns `None` for the id (-1, -1), with which a topic confirms a duplicate.
+/// Converts a message id to a position. Returns `None` for the id (-1, -1), with which a topic confirms a
+/// duplicate.
 fn position(id: &api::MessageIdData) -> Option<Position> {
     let ledger_id = LedgerId::from_wire(id.ledger_id.cast_signed())?;
     let entry_id = EntryId::from_wire(id.entry_id.cast_signed())?;

@@ -1,6 +1,8 @@
-//! Where namespaces are cut into bundles: a record a namespace, whose version every claim and split is conditional on.
+//! Reads and writes the bundle boundaries of namespaces. Each namespace has one record, and every claim and
+//! split is conditional on its version.
 //!
-//! A claim must never succeed with outdated boundaries: a bundle that was split would be served beside its parts.
+//! A claim must never succeed with outdated boundaries, because a bundle that was split would then be served
+//! alongside its parts.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,12 +19,13 @@ use super::super::error::StoreError;
 use super::super::local_policies::ANTI_AFFINITY;
 use super::super::policies::Policies;
 
-/// Namespaces remembered; beyond it all are read again.
-const REMEMBERED_MAX: usize = 100_000;
-/// Several brokers may cut or create at the same moment; more rounds than this mean that something else is wrong.
+/// Maximum number of cached namespaces. The cache is cleared when it is full.
+const CACHED_MAX: usize = 100_000;
+/// Maximum number of attempts to read or create the boundary record. Several brokers may race to write it,
+/// but more conflicts than this indicate a fault.
 const ATTEMPTS: usize = 8;
 
-/// The record below `/admin/local-policies`.
+/// A namespace's record below `/admin/local-policies`, which holds its bundle boundaries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct LocalPolicies {
@@ -31,77 +34,80 @@ struct LocalPolicies {
     others: BTreeMap<String, Value>,
 }
 
-/// A namespace's bundles as of a version of their record.
+/// A namespace's bundles, with the version of the record that they were read from.
 #[derive(Clone, Debug)]
-pub struct Cut {
+pub struct VersionedBundles {
     pub bundles: Bundles,
     pub(super) version: Version,
     others: BTreeMap<String, Value>,
 }
 
-impl Cut {
-    /// The group whose namespaces are to be served apart from each other.
+impl VersionedBundles {
+    /// Returns the namespace's anti-affinity group, if it has one.
     pub(super) fn anti_affinity(&self) -> Option<&str> {
         self.others.get(ANTI_AFFINITY)?.as_str()
     }
 }
 
-/// Reads and changes boundaries. What was read is remembered until [`Boundaries::forget`] is called.
+/// A cached view of the namespaces' bundle boundaries. An entry stays cached until [`Boundaries::forget`] is
+/// called.
 pub struct Boundaries {
     pub(in crate::namespace) metadata: SharedMetadata,
-    remembered: Mutex<Remembered>,
+    cache: Mutex<Cache>,
 }
 
 #[derive(Default)]
-struct Remembered {
-    cuts: HashMap<NamespaceName, Cut>,
-    /// Rises whenever something is forgotten: what was read before that must not be remembered.
-    forgotten: u64,
+struct Cache {
+    cuts: HashMap<NamespaceName, VersionedBundles>,
+    /// Number of invalidations so far. A read that overlaps an invalidation must not be cached.
+    invalidations: u64,
 }
 
 impl Boundaries {
     pub fn new(metadata: SharedMetadata) -> Self {
-        Self { metadata, remembered: Mutex::default() }
+        Self { metadata, cache: Mutex::default() }
     }
 
-    /// The bundles. A namespace that has only its policies gets the record that they ask for.
-    pub async fn get(&self, namespace: &NamespaceName) -> Result<Cut, StoreError> {
-        let forgotten = {
-            let remembered = self.remembered();
-            if let Some(cut) = remembered.cuts.get(namespace) {
+    /// Returns a namespace's bundles, from the cache if possible. A missing boundary record is created from
+    /// the namespace's policies.
+    pub async fn get(&self, namespace: &NamespaceName) -> Result<VersionedBundles, StoreError> {
+        let invalidations = {
+            let cache = self.cache();
+            if let Some(cut) = cache.cuts.get(namespace) {
                 return Ok(cut.clone());
             }
-            remembered.forgotten
+            cache.invalidations
         };
         let cut = self.read(namespace).await?;
-        let mut remembered = self.remembered();
-        if remembered.forgotten == forgotten {
-            if remembered.cuts.len() >= REMEMBERED_MAX {
-                remembered.cuts.clear();
+        let mut cache = self.cache();
+        if cache.invalidations == invalidations {
+            if cache.cuts.len() >= CACHED_MAX {
+                cache.cuts.clear();
             }
-            remembered.cuts.insert(namespace.clone(), cut.clone());
+            cache.cuts.insert(namespace.clone(), cut.clone());
         }
         Ok(cut)
     }
 
-    /// The anti-affinity group of a namespace that was asked for lately.
+    /// Returns a namespace's anti-affinity group if its record is cached.
     pub(super) fn known_anti_affinity(&self, namespace: &NamespaceName) -> Option<String> {
-        self.remembered().cuts.get(namespace)?.anti_affinity().map(str::to_owned)
+        self.cache().cuts.get(namespace)?.anti_affinity().map(str::to_owned)
     }
 
-    /// The bundles as stored now.
-    pub(super) async fn read(&self, namespace: &NamespaceName) -> Result<Cut, StoreError> {
+    /// Reads a namespace's bundles from the metadata store, bypassing the cache.
+    pub(super) async fn read(&self, namespace: &NamespaceName) -> Result<VersionedBundles, StoreError> {
         let key = layout::local_policies(namespace);
         for _ in 0..ATTEMPTS {
             if let Some(found) = self.metadata.get(&key).await? {
                 let record: LocalPolicies = parse(&key, &found.bytes)?;
                 let LocalPolicies { bundles, others } = record;
-                return Ok(Cut { bundles, version: found.version, others });
+                return Ok(VersionedBundles { bundles, version: found.version, others });
             }
-            let (bundles, version) = self.wanted(namespace).await?;
+            let (bundles, version) = self.bundles_from_policies(namespace).await?;
             let record = LocalPolicies { bundles, ..LocalPolicies::default() };
             let value = json(&key, &record)?;
-            // Conditional: beside a deletion of the namespace the record would stay for ever.
+            // The write is conditional on the namespace's record, because a concurrent deletion of the
+            // namespace would otherwise leave this record behind.
             let check = Op::Check { key: layout::namespace(namespace), expect: Expect::Version(version) };
             let put = Op::Put { key: key.clone(), value, expect: Expect::Missing, lease: None };
             match self.metadata.transact(vec![check, put]).await {
@@ -109,14 +115,15 @@ impl Boundaries {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(StoreError::Contended(format!("the bundles of namespace {namespace}")))
+        Err(StoreError::Contended(format!("the bundle record of namespace {namespace}")))
     }
 
-    /// The write that replaces `cut`, if it has not changed meanwhile.
+    /// Returns an operation that replaces the boundaries with `bundles`, on condition that the record has not
+    /// changed since `cut` was read.
     pub(super) fn change(
         &self,
         namespace: &NamespaceName,
-        cut: &Cut,
+        cut: &VersionedBundles,
         bundles: &Bundles,
     ) -> Result<Op, StoreError> {
         let key = layout::local_policies(namespace);
@@ -125,28 +132,32 @@ impl Boundaries {
         Ok(Op::Put { key, value, expect: Expect::Version(cut.version), lease: None })
     }
 
-    /// Has it read again. Called for every change of the record that the watch tells.
+    /// Invalidates a namespace's cached boundaries. The metadata watch calls this for every change of the
+    /// record.
     pub(in crate::namespace) fn forget(&self, namespace: &NamespaceName) {
-        let mut remembered = self.remembered();
-        remembered.forgotten += 1;
-        remembered.cuts.remove(namespace);
+        let mut cache = self.cache();
+        cache.invalidations += 1;
+        cache.cuts.remove(namespace);
     }
 
     pub(super) fn forget_all(&self) {
-        let mut remembered = self.remembered();
-        remembered.forgotten += 1;
-        remembered.cuts.clear();
+        let mut cache = self.cache();
+        cache.invalidations += 1;
+        cache.cuts.clear();
     }
 
-    async fn wanted(&self, namespace: &NamespaceName) -> Result<(Bundles, Version), StoreError> {
+    async fn bundles_from_policies(
+        &self,
+        namespace: &NamespaceName,
+    ) -> Result<(Bundles, Version), StoreError> {
         let key = layout::namespace(namespace);
         let missing = || StoreError::NotFound(format!("namespace {namespace}"));
         let found = self.metadata.get(&key).await?.ok_or_else(missing)?;
         Ok((parse::<Policies>(&key, &found.bytes)?.bundles, found.version))
     }
 
-    fn remembered(&self) -> MutexGuard<'_, Remembered> {
-        self.remembered.lock()
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock()
     }
 }
 
@@ -156,6 +167,6 @@ fn parse<T: serde::de::DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, S
 }
 
 fn json<T: Serialize>(key: &str, value: &T) -> Result<Bytes, StoreError> {
-    let no_json = |error| StoreError::Invalid(format!("record {key} has no JSON form: {error}"));
+    let no_json = |error| StoreError::Invalid(format!("cannot serialize record {key} as JSON: {error}"));
     serde_json::to_vec(value).map(Bytes::from).map_err(no_json)
 }

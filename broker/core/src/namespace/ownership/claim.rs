@@ -1,18 +1,19 @@
-//! Claims bundles without an owner.
+//! Claims bundles that have no owner.
 
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, Value};
 
-use super::boundaries::Cut;
+use super::boundaries::VersionedBundles;
 use super::cluster::Cluster;
 use super::table::Bundle;
 use crate::namespace::error::StoreError;
 
 impl Cluster {
-    /// Takes the bundle if it has no owner and the namespace is still cut as in `cut`; if not, nothing happens and the caller
-    /// looks again. When the store's answer is lost the next look finds what happened.
-    pub(super) async fn claim(&self, bundle: &Bundle, cut: &Cut) -> Result<(), StoreError> {
-        let _turn = self.turn(bundle).await;
+    /// Claims the bundle if it has no owner and the namespace's boundaries still match `cut`. Otherwise does
+    /// nothing, and the caller repeats its lookup. If the store's response is lost, the next lookup finds out
+    /// whether the claim succeeded.
+    pub(super) async fn claim(&self, bundle: &Bundle, cut: &VersionedBundles) -> Result<(), StoreError> {
+        let _lock = self.lock_bundle(bundle).await;
         if self.table.state(bundle).is_some() || self.draining.is_given() {
             return Ok(());
         }
@@ -27,7 +28,7 @@ impl Cluster {
         let check = Op::Check { key: boundaries.clone(), expect: Expect::Version(cut.version) };
         match self.metadata.transact(vec![check, put]).await {
             Ok(_) => {
-                tracing::info!(namespace = %bundle.0, range = %bundle.1, "serving this bundle from now on");
+                tracing::info!(namespace = %bundle.0, range = %bundle.1, "acquired ownership of the bundle");
                 self.table.serve(bundle);
                 Ok(())
             }
@@ -41,15 +42,17 @@ impl Cluster {
         }
     }
 
-    /// Serves a bundle whose record names this broker, under the lease of now.
+    /// Starts serving a bundle whose ownership record already names this broker, and moves the record to the
+    /// current lease.
     pub(super) async fn adopt(&self, bundle: &Bundle) -> Result<(), StoreError> {
-        let _turn = self.turn(bundle).await;
+        let _lock = self.lock_bundle(bundle).await;
         if self.table.state(bundle).is_some() || self.draining.is_given() {
             return Ok(());
         }
         let lease = self.lease()?;
         let key = layout::bundle_owner(&bundle.0, bundle.1);
-        // Under the turn no other task of this process changes the record, so what is read now counts.
+        // The bundle's lock keeps other tasks of this process from changing the record, so the value read
+        // here stays current.
         let ours = |found: &Value| found.bytes == self.owner_json || found.lease == Some(lease);
         let Some(found) = self.metadata.get(&key).await?.filter(ours) else { return Ok(()) };
         if found.lease != Some(lease) || found.bytes != self.owner_json {

@@ -1,7 +1,9 @@
-//! This broker as a member of a cluster: its bundles, the other brokers, and its tasks.
+//! Holds this broker's state as a member of a cluster: its bundles, the other brokers, and its background
+//! tasks.
 //!
-//! The lease decides only who is asked; the broker that opens a topic fences its ledgers. So while the metadata store cannot be
-//! reached, topics that are open stay open: if another broker took them over, their next write fails.
+//! The lease only determines where clients are sent, because the broker that opens a topic fences its
+//! ledgers. Loaded topics therefore stay open while the metadata store is unreachable. If another broker has
+//! taken them over, their next write fails.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,65 +29,68 @@ use crate::namespace::error::StoreError;
 use crate::namespace::registry::TopicRegistry;
 use crate::namespace::store::NamespaceStore;
 
-/// Locks that bundles share: enough that they seldom wait for each other.
-const TURNS: usize = 64;
+/// Number of locks that all bundles share. It is large enough that bundles rarely contend.
+const BUNDLE_LOCKS: usize = 64;
 
-/// What a broker of a cluster is made with.
+/// The settings with which a broker joins a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
-    /// Name of the cluster, whose isolation policies count.
+    /// The cluster's name, which selects its isolation policies and failure domains.
     pub name: String,
-    /// This broker, as others see it.
+    /// This broker's registration record, which other brokers read.
     pub record: BrokerRecord,
-    /// A broker that is silent for this long loses its bundles. etcd counts in seconds, from 2.
+    /// The lease's time to live. A broker that does not renew its lease for this long loses its bundles. etcd
+    /// supports whole seconds, with a minimum of 2.
     pub lease: Duration,
 }
 
-/// This broker's part in the cluster's ownership of bundles.
+/// This broker's membership in a cluster, through which it claims, serves and releases bundles.
 pub struct Cluster {
     pub(super) metadata: SharedMetadata,
     pub(super) name: String,
     pub(super) clock: SharedClock,
     pub(super) lease: Duration,
-    /// The registration without its load.
+    /// This broker's registration record, without load data.
     pub(super) record: BrokerRecord,
-    /// The same with the newest load that was measured, of each bundle too.
+    /// This broker's record with its latest measured load, including per-bundle statistics.
     pub(super) reported: parking_lot::Mutex<BrokerRecord>,
-    /// The value of the keys of bundles that it owns.
+    /// The JSON value that this broker writes to the ownership record of each bundle that it owns.
     pub(super) owner_json: Bytes,
     pub(super) boundaries: Boundaries,
     pub(super) table: Table,
     pub(super) directory: Directory,
     pub(super) probe: Probe,
     pub(super) placement: parking_lot::Mutex<Placement>,
-    /// The lease that bundles are held by; `None` while there is none that certainly lives.
+    /// The lease under which bundles are held, or `None` while no lease is known to be alive.
     pub(super) session: watch::Sender<Option<LeaseId>>,
-    /// When the process was last seen running, in ms of the clock: one that was stopped has to ask again.
+    /// The last time at which the process was known to be running, in ms on the monotonic clock. After a long
+    /// pause, the lease must be verified again.
     pub(super) pulse_ms: AtomicU64,
-    /// Whether this broker was the leader when it last looked.
+    /// Whether this broker was the leader at the last election check.
     pub(super) leading: AtomicBool,
-    /// Counts changes of bundles' owners, of all brokers.
+    /// A counter of bundle ownership changes across the cluster.
     pub(super) owners: watch::Sender<u64>,
-    /// No bundle is taken any more.
+    /// The signal that this broker is draining and accepts no more bundles.
     pub(super) draining: Signal,
-    /// Ends the tasks, and the lease with them.
+    /// The signal that stops the background tasks and revokes the lease.
     pub(super) stopped: Signal,
     topics: OnceLock<Weak<TopicRegistry>>,
     peers: OnceLock<Arc<dyn Peers>>,
-    turns: [Mutex<()>; TURNS],
+    locks: [Mutex<()>; BUNDLE_LOCKS],
 }
 
 impl Cluster {
-    /// Joins the cluster: lists the brokers and starts following bundles. Nothing is owned, and the others do not know of this broker,
-    /// before [`Self::register`].
+    /// Joins the cluster by listing the brokers and watching their registrations. This broker owns nothing,
+    /// and is unknown to the other brokers, until [`Self::register`] is called.
     pub async fn join(
         metadata: SharedMetadata,
         environment: &Environment,
         settings: ClusterSettings,
     ) -> Result<Arc<Self>, StoreError> {
         let clock = Arc::clone(&environment.clock);
-        let owner_json = serde_json::to_vec(&settings.record.bundle_owner())
-            .map_err(|error| StoreError::Invalid(format!("this broker's addresses: {error}")))?;
+        let owner_json = serde_json::to_vec(&settings.record.bundle_owner()).map_err(|error| {
+            StoreError::Invalid(format!("cannot serialize this broker's addresses: {error}"))
+        })?;
         Ok(Arc::new(Self {
             boundaries: Boundaries::new(Arc::clone(&metadata)),
             table: Table::default(),
@@ -100,7 +105,7 @@ impl Cluster {
             stopped: Signal::new(),
             topics: OnceLock::new(),
             peers: OnceLock::new(),
-            turns: std::array::from_fn(|_| Mutex::new(())),
+            locks: std::array::from_fn(|_| Mutex::new(())),
             name: settings.name,
             lease: settings.lease,
             reported: parking_lot::Mutex::new(settings.record.clone()),
@@ -111,8 +116,8 @@ impl Cluster {
         }))
     }
 
-    /// Takes a lease and tells the others. From here on bundles are claimed, for topics in `topics`. Returns once the
-    /// registration is there.
+    /// Acquires a lease, registers this broker and starts the background tasks. From then on, the broker
+    /// claims bundles and loads their topics into `topics`. Returns once the registration is stored.
     pub async fn register(
         self: &Arc<Self>,
         topics: &Arc<TopicRegistry>,
@@ -125,43 +130,44 @@ impl Cluster {
         self.beat();
         self.session.send_replace(Some(lease.id()));
         let boundaries = self.metadata.watch(layout::LOCAL_POLICIES);
-        // Read by the first clients, before there was a watch to tell of changes.
+        // Early clients may have filled the cache before the watch started.
         self.boundaries.forget_all();
         let owners = self.metadata.watch(layout::BUNDLE_OWNERS);
         tokio::spawn(Arc::clone(self).keep_session(lease));
         tokio::spawn(Arc::clone(self).follow_changes(boundaries, owners));
-        tokio::spawn(Arc::clone(self).stand_for_leader());
+        tokio::spawn(Arc::clone(self).run_elections());
         tokio::spawn(Arc::clone(self).keep_reporting());
-        tokio::spawn(Arc::clone(self).keep_asking());
+        tokio::spawn(Arc::clone(self).poll_loads());
         Ok(())
     }
 
-    /// This broker's load as measured last, with that of each of its bundles.
+    /// Returns this broker's latest load report, including per-bundle statistics.
     pub fn report(&self) -> BrokerRecord {
         self.reported.lock().clone()
     }
 
-    /// Where namespaces are cut.
+    /// Returns the bundle boundaries of the namespaces.
     pub fn boundaries(&self) -> &Boundaries {
         &self.boundaries
     }
 
-    /// The brokers that are registered.
+    /// Returns the directory of registered brokers.
     pub fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    /// This broker's id: `host:port` of its HTTP port.
+    /// Returns this broker's id: the `host:port` of its HTTP port.
     pub fn id(&self) -> &str {
         &self.record.broker_id
     }
 
-    /// Every bundle that this broker serves or is about to hand over, in order.
+    /// Returns the sorted bundles that this broker serves or is releasing.
     pub fn held(&self) -> Vec<(NamespaceName, BundleRange)> {
         self.table.all()
     }
 
-    /// Resolves when this broker holds the topic's bundle and is not releasing it, or with `false` when that has ended.
+    /// Waits until this broker serves the topic's bundle if `wanted` is true, or until it does not if
+    /// `wanted` is false. A bundle that is being released does not count as served.
     pub(crate) async fn wait_until_held(&self, topic: &TopicName, wanted: bool) {
         let is_held = || self.table.find(topic.namespace(), topic.bundle_hash()) == Some(State::Serving);
         let mut changes = self.table.changes();
@@ -170,22 +176,23 @@ impl Cluster {
         }
     }
 
-    /// Resolves once this broker takes no bundle any more.
+    /// Resolves when this broker starts draining and accepts no more bundles.
     pub async fn left(&self) {
         self.draining.given().await;
     }
 
-    /// The isolation policies as stored now; none if a pattern cannot be used: a bundle on the wrong broker is better than one
-    /// without.
+    /// Reads the cluster's isolation policies. If a pattern is invalid, all policies are ignored, because a
+    /// bundle on the wrong broker is better than a bundle without an owner.
     pub async fn isolation(&self) -> Result<Isolation, StoreError> {
         let policies = NamespaceStore::new(Arc::clone(&self.metadata)).isolation(&self.name).await?;
         Ok(Isolation::compile(&policies).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the isolation policies cannot be used");
+            tracing::warn!(%error, "an isolation policy is invalid; ignoring all isolation policies until it is fixed");
             Isolation::default()
         }))
     }
 
-    /// For the leader: the next lookup of a bundle without an owner leads to this broker.
+    /// Records, on the leader, that the bundle should be assigned to `broker` at its next lookup without an
+    /// owner.
     pub fn intend(&self, bundle: &str, broker: &str) {
         let mut placement = self.placement.lock();
         placement.intend(self.clock.now(), bundle, broker);
@@ -199,28 +206,30 @@ impl Cluster {
         self.peers.get()
     }
 
-    /// Claims, releases and splits of a bundle happen one after the other.
-    pub(super) async fn turn(&self, bundle: &Bundle) -> MutexGuard<'_, ()> {
-        self.turns[turn_of(&bundle.0, bundle.1.low())].lock().await
+    /// Locks a bundle, so that its claims, releases and splits run one at a time.
+    pub(super) async fn lock_bundle(&self, bundle: &Bundle) -> MutexGuard<'_, ()> {
+        self.locks[lock_index(&bundle.0, bundle.1.low())].lock().await
     }
 
-    /// The turn of a bundle and that of the part of it which begins at the boundary: the other part has the bundle's own.
-    pub(super) async fn turn_of_parts(
+    /// Locks a bundle and the part of it that starts at `boundary`, for a split. The lower part shares the
+    /// bundle's own lock.
+    pub(super) async fn lock_for_split(
         &self,
         bundle: &Bundle,
         boundary: u32,
     ) -> (MutexGuard<'_, ()>, Option<MutexGuard<'_, ()>>) {
-        let turns = [turn_of(&bundle.0, bundle.1.low()), turn_of(&bundle.0, boundary)];
-        // In order, so that two tasks never wait for each other.
-        let [first, second] = [turns[0].min(turns[1]), turns[0].max(turns[1])];
-        let held = self.turns[first].lock().await;
-        let other = if first == second { None } else { Some(self.turns[second].lock().await) };
+        let locks = [lock_index(&bundle.0, bundle.1.low()), lock_index(&bundle.0, boundary)];
+        // The locks are taken in index order to avoid deadlock.
+        let [first, second] = [locks[0].min(locks[1]), locks[0].max(locks[1])];
+        let held = self.locks[first].lock().await;
+        let other = if first == second { None } else { Some(self.locks[second].lock().await) };
         (held, other)
     }
 }
 
-/// Bundles of a namespace seldom share one, so that they are handed over beside each other.
-fn turn_of(namespace: &NamespaceName, low: u32) -> usize {
+/// Returns the index of a bundle's lock. Bundles of one namespace rarely share a lock, so they can be handed
+/// over concurrently.
+fn lock_index(namespace: &NamespaceName, low: u32) -> usize {
     let hash = crc32(namespace.as_str().as_bytes()) ^ crc32(&low.to_be_bytes());
-    hash as usize % TURNS
+    hash as usize % BUNDLE_LOCKS
 }

@@ -1,4 +1,4 @@
-//! The registered brokers, with their newest load.
+//! Tracks the registered brokers and their latest load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use tokio::sync::watch;
 
 use crate::balance::BrokerRecord;
 
-/// Brokers listed; a cluster has some hundred at most.
+/// Maximum number of brokers that are listed. A real cluster has a few hundred at most.
 const BROKERS_MAX: usize = 10_000;
-/// After a failed listing.
-const RETRY: Duration = Duration::from_secs(1);
+/// Delay before a failed listing is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The brokers by id.
+/// The registration records of brokers, by broker id.
 pub type Brokers = BTreeMap<String, BrokerRecord>;
 
-/// Follows the registrations. Clones share one background task, which ends with the last clone.
+/// A live view of the registered brokers. Clones share one background task, which ends with the last clone.
 #[derive(Clone)]
 pub struct Directory {
     brokers: watch::Receiver<Arc<Brokers>>,
@@ -28,17 +28,17 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Lists the brokers and keeps following them.
+    /// Lists the registered brokers, and starts a task that keeps the list up to date.
     pub async fn follow(metadata: SharedMetadata, clock: SharedClock) -> Result<Self, MetadataError> {
         let watch = metadata.watch(layout::BROKERS);
         let (sender, brokers) = watch::channel(Arc::new(list(&metadata).await?));
-        let (loads, told) = watch::channel(Brokers::new());
-        tokio::spawn(keep_following(metadata, clock, watch, told, sender));
+        let (loads, reported) = watch::channel(Brokers::new());
+        tokio::spawn(keep_following(metadata, clock, watch, reported, sender));
         Ok(Self { brokers, loads })
     }
 
-    /// Replaces all loads that were reported before. For other brokers the load in their registration counts.
-    pub(super) fn tell(&self, loads: Brokers) {
+    /// Replaces all load reports. Brokers without a report keep the load from their registration.
+    pub(super) fn set_loads(&self, loads: Brokers) {
         self.loads.send_if_modified(|known| {
             let changes = !(known.is_empty() && loads.is_empty());
             *known = loads;
@@ -46,7 +46,7 @@ impl Directory {
         });
     }
 
-    /// The brokers as of now.
+    /// Returns the current list of brokers.
     pub fn now(&self) -> Arc<Brokers> {
         self.brokers.borrow().clone()
     }
@@ -62,12 +62,13 @@ async fn keep_following(
     let mut stale = false;
     let mut registered = sender.borrow().clone();
     loop {
-        let wait = async { if stale { clock.sleep(RETRY).await } else { std::future::pending().await } };
+        let wait =
+            async { if stale { clock.sleep(RETRY_DELAY).await } else { std::future::pending().await } };
         tokio::select! {
             event = watch.next() => if event.is_none() { return },
             () = wait => {}
-            told = loads.changed() => {
-                if told.is_err() {
+            reported = loads.changed() => {
+                if reported.is_err() {
                     return;
                 }
                 sender.send_replace(with_loads(&registered, &loads.borrow_and_update()));
@@ -75,7 +76,7 @@ async fn keep_following(
             }
             () = sender.closed() => return,
         }
-        // One listing for all events that wait: the list is short.
+        // All pending events are handled with one listing, which is cheap because the list is short.
         while watch.next().now_or_never().flatten().is_some() {}
         let listed = list(&metadata).await;
         stale = listed.is_err();
@@ -89,15 +90,15 @@ async fn keep_following(
     }
 }
 
-/// The registrations have the addresses, the reports the load.
+/// Combines the addresses from the registrations with the load from the reports.
 fn with_loads(registered: &Arc<Brokers>, loads: &Brokers) -> Arc<Brokers> {
     if loads.is_empty() {
         return Arc::clone(registered);
     }
     let with_load = |(id, record): (&String, &BrokerRecord)| {
-        // A report of an earlier process at that address does not count.
-        let told = loads.get(id).filter(|told| told.start_timestamp == record.start_timestamp);
-        (id.clone(), told.map_or_else(|| record.clone(), |told| record.with_load_of(told)))
+        // A report from an earlier process at the same address is ignored.
+        let reported = loads.get(id).filter(|reported| reported.start_timestamp == record.start_timestamp);
+        (id.clone(), reported.map_or_else(|| record.clone(), |reported| record.with_load_of(reported)))
     };
     Arc::new(registered.iter().map(with_load).collect())
 }
@@ -110,7 +111,7 @@ async fn list(metadata: &SharedMetadata) -> Result<Brokers, MetadataError> {
         match serde_json::from_slice::<BrokerRecord>(&value.bytes) {
             Ok(record) => Some((id.to_owned(), BrokerRecord { broker_id: id.to_owned(), ..record })),
             Err(error) => {
-                tracing::warn!(key, %error, "a registration that cannot be understood; ignoring it");
+                tracing::warn!(key, %error, "could not decode a broker's registration; ignoring that broker");
                 None
             }
         }

@@ -1,8 +1,9 @@
-//! Hands a bundle straight to its next owner: the topics are open there before their clients are sent there.
+//! Hands a bundle directly to its next owner, so that the topics are loaded there before their clients are
+//! redirected.
 //!
-//! The steps: the old owner closes the topics and marks its record as being handed over; the next one puts its own record
-//! in its place, opens the topics, and answers; the old owner sends the clients there. Whatever goes wrong, the old owner
-//! frees the bundle and the clients look their topics up.
+//! The old owner closes the topics and marks its ownership record as being handed over. The next owner
+//! replaces the record with its own, loads the topics, and responds. The old owner then redirects the
+//! clients. After any failure, the old owner releases the bundle and the clients look their topics up again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,25 +22,28 @@ use super::table::{Bundle, State};
 use crate::balance::{BUNDLE_LOAD, BrokerRecord};
 use crate::namespace::error::StoreError;
 
-/// How long the next owner may take, loading topics included. Clients wait meanwhile; after that they look their topics up.
-const TAKE_OVER_MAX: Duration = Duration::from_secs(3);
+/// Timeout for the next owner to take a bundle over, including loading its topics. Clients wait in the
+/// meantime, and look their topics up again after a timeout.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The next owner answers by then, whether its topics are open or not: below [`TAKE_OVER_MAX`].
-const LOAD_MAX: Duration = Duration::from_secs(2);
+/// Maximum time that the next owner spends loading topics before it responds. It must be below
+/// [`TAKE_OVER_TIMEOUT`].
+const PRELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Topics named to the next owner; it opens the others when their clients ask.
-const NAMED_MAX: usize = 2_000;
+/// Maximum number of topics in a handover request. The next owner loads the other topics when clients ask for
+/// them.
+const PRELOADED_TOPICS_MAX: usize = 2_000;
 
-/// Looks at boundaries that another broker is changing.
-const TRIES: usize = 3;
+/// Maximum number of takeover attempts while another broker is changing the namespace's boundaries.
+const ATTEMPTS: usize = 3;
 
-/// What the next owner is told.
+/// The request that asks a broker to take over a bundle.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HandOver {
-    /// Version of the bundle's record, which the old owner has marked as being handed over.
+    /// The version of the bundle's ownership record after the old owner marked it as being handed over.
     version: u64,
-    /// The topics that were in memory, and whether they had producers.
+    /// The topics that were loaded, each with whether it had producers.
     topics: BTreeMap<String, bool>,
 }
 
@@ -48,7 +52,8 @@ fn is_being_handed_over(record: &[u8]) -> bool {
 }
 
 impl Cluster {
-    /// Takes a bundle that its owner hands over, and opens its topics. Returns when they are open, or after two seconds.
+    /// Takes over a bundle that its owner is handing over, and loads its topics. Returns when they are
+    /// loaded, or after two seconds.
     #[magnetar_common::boxed]
     pub async fn take_over(
         &self,
@@ -67,17 +72,17 @@ impl Cluster {
         let named = request.topics.into_iter().filter_map(of_bundle);
         tokio::select! {
             () = topics.load_ahead(named) => {}
-            () = self.clock.sleep(LOAD_MAX) => {}
+            () = self.clock.sleep(PRELOAD_TIMEOUT) => {}
         }
         Ok(())
     }
 
     async fn replace_owner(&self, bundle: &Bundle, version: Version) -> Result<(), BundleError> {
-        let _turn = self.turn(bundle).await;
+        let _lock = self.lock_bundle(bundle).await;
         let name = || format!("{}/{}", bundle.0, bundle.1);
         let key = layout::bundle_owner(&bundle.0, bundle.1);
         let boundaries = layout::local_policies(&bundle.0);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS {
             if self.table.state(bundle) == Some(State::Serving) {
                 return Ok(());
             }
@@ -85,7 +90,7 @@ impl Cluster {
                 return Err(BundleError::NotHere(name()));
             }
             let lease = self.lease()?;
-            // A late request must not take the bundle from its next owner.
+            // A late request must not take the bundle from a broker that has acquired it since.
             let found = self.metadata.get(&key).await.map_err(StoreError::from)?;
             if !found.is_some_and(|found| found.version == version && is_being_handed_over(&found.bytes)) {
                 return Err(BundleError::NotHere(name()));
@@ -104,7 +109,7 @@ impl Cluster {
             };
             match self.metadata.transact(vec![check, put]).await {
                 Ok(_) => {
-                    tracing::info!(namespace = %bundle.0, range = %bundle.1, "took this bundle over");
+                    tracing::info!(namespace = %bundle.0, range = %bundle.1, "took over the bundle from its previous owner");
                     self.table.serve(bundle);
                     return Ok(());
                 }
@@ -118,8 +123,9 @@ impl Cluster {
         Err(StoreError::Contended(format!("bundle {}", name())).into())
     }
 
-    /// Has `next` take the bundle, whose record here has this version, and sends the clients there. On an error they have
-    /// been told to look their topics up once the bundle is free.
+    /// Asks `next` to take over the bundle, whose ownership record has this version, and redirects the
+    /// clients there. After an error the clients stay in `closed`, and look their topics up again once the
+    /// bundle is released.
     pub(super) async fn hand_to(
         &self,
         bundle: &Bundle,
@@ -127,16 +133,19 @@ impl Cluster {
         closed: &mut Vec<(TopicName, Departed)>,
         next: &BrokerRecord,
     ) -> Result<(), String> {
-        let Some(peers) = self.peers() else { return Err("this broker is ending".into()) };
-        let named = closed.iter().take(NAMED_MAX);
+        let Some(peers) = self.peers() else {
+            return Err("this broker is not registered in the cluster".into());
+        };
+        let named = closed.iter().take(PRELOADED_TOPICS_MAX);
         let topics = named.map(|(topic, departed)| (topic.as_str().to_owned(), departed.has_producers()));
         let request = HandOver { version: version.0, topics: topics.collect() };
         tokio::select! {
             taken = peers.take_over(next, &bundle.0, bundle.1, &request) => taken?,
-            () = self.clock.sleep(TAKE_OVER_MAX) => return Err(format!("no answer within {TAKE_OVER_MAX:?}")),
+            () = self.clock.sleep(TAKE_OVER_TIMEOUT) => return Err(format!("the next owner did not respond within {TAKE_OVER_TIMEOUT:?}")),
         }
         for (_, departed) in closed.drain(..) {
-            // With listeners a client has its own address for that broker, which its lookup tells.
+            // With advertised listeners, each client needs its own listener's address, so it must do a lookup
+            // instead.
             if next.advertised_listeners.is_empty() {
                 departed.send_to(&next.pulsar_service_url);
             }
@@ -144,9 +153,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// The next owner of a bundle that this broker gives up; `None` if there is no other broker.
+    /// Chooses the next owner for a bundle that this broker is releasing. Returns `None` if no other broker
+    /// can take it.
     pub(super) async fn successor(&self, bundle: &Bundle) -> Option<BrokerRecord> {
-        // The namespace was deleted: there is no next owner.
+        // A bundle of a deleted namespace needs no next owner.
         let cut = self.boundaries.get(&bundle.0).await;
         if matches!(cut, Err(StoreError::NotFound(_))) {
             return None;
@@ -154,7 +164,7 @@ impl Cluster {
         let brokers = self.directory.now();
         let candidates = self.candidates(bundle).await;
         let mut candidates =
-            candidates.inspect_err(|error| tracing::debug!(%error, "choose a successor")).ok()?;
+            candidates.inspect_err(|error| tracing::debug!(%error, "could not choose the bundle's next owner; releasing it without a handover")).ok()?;
         candidates.retain(|candidate| candidate.id != self.id());
         let name = format!("{}/{}", bundle.0, bundle.1);
         let load = self.expected_load(bundle).await.unwrap_or(BUNDLE_LOAD);

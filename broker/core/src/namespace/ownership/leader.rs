@@ -1,4 +1,4 @@
-//! The election: the broker whose lease holds the leader's key assigns bundles.
+//! Elects the leader, which assigns bundles. The leader is the broker whose lease holds the leader key.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,12 +11,12 @@ use super::cluster::Cluster;
 use super::record::LeaderRecord;
 use crate::namespace::error::StoreError;
 
-/// Besides hearing of changes, look again this often.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+/// Interval at which the election is checked even without a watch event.
+const ELECTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// The leader's id as stored now: its key goes with its other keys, so a broker that finds a bundle freed by a lease's end
-    /// does not find that broker as leader any more.
+    /// Reads the current leader's id from the metadata store. The leader key expires together with the
+    /// leader's bundles, so a broker that finds those bundles released never sees the dead broker as leader.
     pub async fn current_leader(&self) -> Result<Option<String>, StoreError> {
         let Some(found) = self.metadata.get(layout::LEADER_BROKER).await? else { return Ok(None) };
         let key = layout::LEADER_BROKER.to_owned();
@@ -25,28 +25,28 @@ impl Cluster {
         Ok(Some(record.broker_id))
     }
 
-    /// Whether this broker was the leader when it last looked.
+    /// Returns whether this broker was the leader at the last election check.
     pub fn is_leader(&self) -> bool {
         self.leading.load(Ordering::Acquire)
     }
 
-    /// Runs for leader whenever there is none.
-    pub(super) async fn stand_for_leader(self: Arc<Self>) {
+    /// Tries to become the leader whenever there is none, until the broker stops.
+    pub(super) async fn run_elections(self: Arc<Self>) {
         let mut changes = self.metadata.watch(layout::LEADER_BROKER);
         let mut session = self.session.subscribe();
         loop {
             let leads = self.run_for_leader().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "the election");
+                tracing::debug!(%error, "could not take part in the leader election; retrying");
                 false
             });
             if self.leading.swap(leads, Ordering::AcqRel) != leads {
-                tracing::info!(broker = self.id(), leads, "leadership");
+                tracing::info!(broker = self.id(), leads, "leadership of this broker changed");
             }
             tokio::select! {
                 () = self.stopped.given() => return,
                 event = changes.next() => if event.is_none() { return },
                 changed = session.changed() => if changed.is_err() { return },
-                () = self.clock.sleep(LOOK_AGAIN) => {}
+                () = self.clock.sleep(ELECTION_CHECK_INTERVAL) => {}
             }
         }
     }
@@ -63,7 +63,7 @@ impl Cluster {
         let json = serde_json::to_vec(&record).map_err(|error| StoreError::Invalid(error.to_string()))?;
         let expect = match self.metadata.get(key).await? {
             Some(found) if found.lease == Some(lease) => return Ok(true),
-            // Of our earlier lease.
+            // The key was written under this broker's previous lease.
             Some(found) if found.bytes == json => Expect::Version(found.version),
             Some(_) => return Ok(false),
             None => Expect::Missing,

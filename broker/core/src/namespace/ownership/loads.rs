@@ -1,7 +1,7 @@
-//! The leader asks every broker for its load, over HTTP.
+//! Collects the brokers' load reports on the leader, over HTTP.
 //!
-//! The metadata store holds only what is needed to find brokers, and a summary of their load for brokers that assign a bundle
-//! without being the leader (see [`BrokerRecord::summary`]).
+//! The metadata store holds only the brokers' addresses and a load summary, which brokers use when they
+//! assign a bundle without being the leader (see [`BrokerRecord::summary`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,28 @@ use super::directory::Brokers;
 use super::report::INTERVAL;
 use crate::balance::BrokerRecord;
 
-/// Brokers asked at a time.
-const AT_A_TIME: usize = 16;
-/// Of a broker that does not answer by then only the summary is known.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Maximum number of brokers that are polled concurrently.
+const CONCURRENCY: usize = 16;
+/// Timeout for a broker's load report. Without a report, the leader uses the summary in the broker's
+/// registration.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Cluster {
-    /// Runs until the cluster is left.
-    pub(super) async fn keep_asking(self: Arc<Self>) {
+    /// Periodically collects load reports while this broker is the leader. Runs until the broker drains or
+    /// stops.
+    pub(super) async fn poll_loads(self: Arc<Self>) {
         loop {
             tokio::select! {
                 () = self.stopped.given() => return,
                 () = self.draining.given() => return,
                 () = self.clock.sleep(INTERVAL) => {}
             }
-            let loads = if self.is_leader() { self.ask_all().await } else { Brokers::new() };
-            self.directory.tell(loads);
+            let loads = if self.is_leader() { self.fetch_reports().await } else { Brokers::new() };
+            self.directory.set_loads(loads);
         }
     }
 
-    async fn ask_all(&self) -> Brokers {
+    async fn fetch_reports(&self) -> Brokers {
         let brokers = self.directory.now();
         let ask = |broker: &BrokerRecord| {
             let broker = broker.clone();
@@ -42,16 +44,16 @@ impl Cluster {
                 }
                 let answer = tokio::select! {
                     answer = self.peers()?.load_of(&broker) => answer,
-                    () = self.clock.sleep(ANSWER_MAX) => Err("it did not answer in time".into()),
+                    () = self.clock.sleep(REPORT_TIMEOUT) => Err("the request timed out".into()),
                 };
-                let told = answer.inspect_err(|error| {
-                    tracing::debug!(broker = broker.broker_id, %error, "ask for the load of a broker");
+                let report = answer.inspect_err(|error| {
+                    tracing::debug!(broker = broker.broker_id, %error, "could not fetch the broker's load report; using the summary in its registration");
                 });
-                Some(BrokerRecord { broker_id: broker.broker_id, ..told.ok()? })
+                Some(BrokerRecord { broker_id: broker.broker_id, ..report.ok()? })
             }
         };
-        let answers = stream::iter(brokers.values().map(ask)).buffer_unordered(AT_A_TIME);
-        let told = answers.filter_map(|told| async { told });
-        told.map(|told| (told.broker_id.clone(), told)).collect().await
+        let answers = stream::iter(brokers.values().map(ask)).buffer_unordered(CONCURRENCY);
+        let report = answers.filter_map(|report| async { report });
+        report.map(|report| (report.broker_id.clone(), report)).collect().await
     }
 }

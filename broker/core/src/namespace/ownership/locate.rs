@@ -1,4 +1,4 @@
-//! Lookups: which broker serves a topic, or is to serve it.
+//! Resolves topic lookups: finds the broker that serves a topic, or assigns one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use magnetar_common::layout;
 use magnetar_common::metadata::Value;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
-use super::boundaries::Cut;
+use super::boundaries::VersionedBundles;
 use super::cluster::Cluster;
 use super::record::BundleOwner;
 use super::table::{Bundle, State};
@@ -18,34 +18,34 @@ use crate::balance::{BrokerRecord, Candidate, Placement};
 use crate::namespace::error::StoreError;
 use crate::namespace::heartbeat::{heartbeat_of, is_heartbeat};
 
-/// How long a lookup waits for a bundle that changes hands: well below the 30 s after which clients give up, and longer than
-/// a lease.
-const LOCATE_MAX: Duration = Duration::from_secs(10);
-/// How long a request for a topic that is being handed over is held back, so that the client's next lookup finds the new
-/// owner.
-const SETTLE_MAX: Duration = Duration::from_secs(3);
-/// Besides hearing of changes, look again this often.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// Maximum time that a lookup waits for a bundle that is changing owners. It is longer than a lease, and well
+/// below the clients' 30 s timeout.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time that a request is delayed while its topic is being handed over, so that the client's next
+/// lookup finds the new owner.
+const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Interval at which a waiting lookup is retried even without a watch event.
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Records read at a time.
-const PAGE: usize = 1_000;
+/// Number of ownership records per read.
+const PAGE_SIZE: usize = 1_000;
 
-/// What one look at a bundle tells.
-enum Look {
+/// The outcome of one attempt to find a bundle's owner.
+enum LookupStep {
     Found(Located),
-    /// Its owner gives it up, or is dead: wait for a change.
+    /// The bundle has no usable owner yet, for the given reason. The lookup waits for a change.
     Wait(&'static str),
-    /// It has changed meanwhile.
-    Again,
+    /// The ownership has just changed, so the lookup is retried immediately.
+    Retry,
 }
 
 impl Ownership for Cluster {
     fn locate<'a>(
         &'a self,
         topic: &'a TopicName,
-        asked: Asked<'a>,
+        options: Asked<'a>,
     ) -> BoxFuture<'a, Result<Located, StoreError>> {
-        Box::pin(self.find(topic, asked))
+        Box::pin(self.find(topic, options))
     }
 
     fn is_owned(&self, topic: &TopicName) -> bool {
@@ -65,7 +65,7 @@ impl Ownership for Cluster {
             };
             tokio::select! {
                 () = settled => {}
-                () = self.clock.sleep(SETTLE_MAX) => {}
+                () = self.clock.sleep(HANDOVER_WAIT_MAX) => {}
             }
         })
     }
@@ -76,73 +76,75 @@ impl Ownership for Cluster {
 }
 
 impl Cluster {
-    /// Each broker owns its heartbeat topic. That of a broker that is gone may be opened by any, to delete it.
+    /// Returns whether this broker may serve a heartbeat topic. Each broker owns its own, and any broker may
+    /// load that of a departed broker in order to delete it.
     fn owns_heartbeat(&self, topic: &TopicName) -> bool {
         let of = |id: &str| heartbeat_of(id).is_some_and(|own| own == *topic);
         is_heartbeat(topic) && (of(self.id()) || !self.directory.now().keys().any(|id| of(id)))
     }
 
     #[magnetar_common::boxed]
-    async fn find<'a>(&self, topic: &'a TopicName, asked: Asked<'a>) -> Result<Located, StoreError> {
-        let end = self.clock.now() + LOCATE_MAX;
+    async fn find<'a>(&self, topic: &'a TopicName, options: Asked<'a>) -> Result<Located, StoreError> {
+        let end = self.clock.now() + LOOKUP_TIMEOUT;
         loop {
             let (mut held, mut owners) = (self.table.changes(), self.owners.subscribe());
-            let waits_for = match self.look(topic, asked).await? {
-                Look::Found(located) => return Ok(located),
-                Look::Wait(reason) => reason,
-                Look::Again if self.clock.now() < end => continue,
-                Look::Again => "it keeps changing hands",
+            let waits_for = match self.try_locate(topic, options).await? {
+                LookupStep::Found(located) => return Ok(located),
+                LookupStep::Wait(reason) => reason,
+                LookupStep::Retry if self.clock.now() < end => continue,
+                LookupStep::Retry => "its owner keeps changing",
             };
             if self.clock.now() >= end {
                 return Err(StoreError::Unplaced(format!(
-                    "nobody serves the bundle of {topic} yet ({waits_for}); look it up again"
+                    "no broker serves the bundle of {topic} yet ({waits_for}); look it up again"
                 )));
             }
             tokio::select! {
                 _ = held.changed() => {}
                 _ = owners.changed() => {}
-                () = self.clock.sleep(LOOK_AGAIN) => {}
+                () = self.clock.sleep(LOOKUP_RETRY_INTERVAL) => {}
             }
         }
     }
 
-    async fn look(&self, topic: &TopicName, asked: Asked<'_>) -> Result<Look, StoreError> {
+    async fn try_locate(&self, topic: &TopicName, options: Asked<'_>) -> Result<LookupStep, StoreError> {
         let (namespace, hash) = (topic.namespace(), topic.bundle_hash());
         match self.table.find(namespace, hash) {
             Some(State::Serving) if self.is_in_session() => {
-                return Ok(Look::Found(Located::Serves(self.record.owner(asked.listener)?)));
+                return Ok(LookupStep::Found(Located::Serves(self.record.owner(options.listener)?)));
             }
-            Some(State::Serving) => return Ok(Look::Wait("its broker asks whether it still has it")),
-            Some(State::Releasing) => return Ok(Look::Wait("its broker hands it over")),
+            Some(State::Serving) => return Ok(LookupStep::Wait("its owner is verifying its lease")),
+            Some(State::Releasing) => return Ok(LookupStep::Wait("its owner is handing it over")),
             None => {}
         }
         let cut = self.boundaries.get(namespace).await?;
         let bundle = (namespace.clone(), cut.bundles.of_hash(hash));
         let key = layout::bundle_owner(&bundle.0, bundle.1);
         let Some(found) = self.metadata.get(&key).await? else {
-            return self.place(bundle, &cut, asked).await;
+            return self.place(bundle, &cut, options).await;
         };
         let corrupt = |error: serde_json::Error| StoreError::Corrupt { key, reason: error.to_string() };
         let record: BundleOwner = serde_json::from_slice(&found.bytes).map_err(corrupt)?;
         let left_by_us = found.lease.is_some() && found.lease == *self.session.borrow();
         if record.disabled && !left_by_us {
-            return Ok(Look::Wait("its broker hands it over"));
+            return Ok(LookupStep::Wait("its owner is handing it over"));
         }
         if found.bytes == self.owner_json || left_by_us {
-            // Ours, though we do not serve it: of an earlier process here, or a claim whose answer was lost.
+            // The record names this broker, which does not serve the bundle. It comes from an earlier process
+            // at this address, or from a claim whose response was lost.
             if self.draining.is_given() || !self.is_in_session() {
-                return Ok(Look::Wait("its broker is not ready for it"));
+                return Ok(LookupStep::Wait("its owner is draining or has no lease"));
             }
             self.adopt(&bundle).await?;
-            return Ok(Look::Again);
+            return Ok(LookupStep::Retry);
         }
         if !self.probe.is_listening(&record.native_url).await {
-            return Ok(Look::Wait("its broker is gone and its lease has not ended yet"));
+            return Ok(LookupStep::Wait("its owner is down, and the owner's lease has not expired yet"));
         }
-        Ok(Look::Found(Located::Serves(record.owner(asked.listener)?)))
+        Ok(LookupStep::Found(Located::Serves(record.owner(options.listener)?)))
     }
 
-    /// The bundle's owner; `None` if it has none.
+    /// Returns the bundle's owner, or `None` if it has none.
     pub async fn owner_of(
         &self,
         namespace: &NamespaceName,
@@ -155,13 +157,13 @@ impl Cluster {
         record.owner(None).map(Some)
     }
 
-    /// `tenant/namespace/range` of every bundle with an owner, with the HTTP address of that broker.
+    /// Returns every owned bundle, as `tenant/namespace/range`, with its owner's HTTP URL.
     pub async fn owners(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let prefix = format!("{}/", layout::BUNDLE_OWNERS);
         let mut owners = BTreeMap::new();
         let mut after: Option<String> = None;
         loop {
-            let page = self.metadata.scan(&prefix, after.as_deref(), PAGE).await?;
+            let page = self.metadata.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
             after = page.last().map(|(key, _)| key.clone());
             if page.is_empty() {
                 return Ok(owners);
@@ -174,14 +176,20 @@ impl Cluster {
         }
     }
 
-    /// For a bundle without an owner: the leader chooses a broker, which claims it.
-    async fn place(&self, bundle: Bundle, cut: &Cut, asked: Asked<'_>) -> Result<Look, StoreError> {
+    /// Handles a lookup for a bundle without an owner. The leader chooses a broker, and that broker claims
+    /// the bundle.
+    async fn place(
+        &self,
+        bundle: Bundle,
+        cut: &VersionedBundles,
+        options: Asked<'_>,
+    ) -> Result<LookupStep, StoreError> {
         if !self.draining.is_given() && !self.is_in_session() {
-            return Ok(Look::Wait("this broker is taking another lease"));
+            return Ok(LookupStep::Wait("this broker is acquiring a new lease"));
         }
-        if asked.authoritative && !self.draining.is_given() {
+        if options.authoritative && !self.draining.is_given() {
             self.claim(&bundle, cut).await?;
-            return Ok(Look::Again);
+            return Ok(LookupStep::Retry);
         }
         let leader = self.current_leader().await?;
         let brokers = self.directory.now();
@@ -189,13 +197,18 @@ impl Cluster {
         if let Some(record) = other.and_then(|leader| brokers.get(&leader))
             && self.probe.is_listening(&record.pulsar_service_url).await
         {
-            let broker = record.to_ask(asked.listener)?;
-            return Ok(Look::Found(Located::Ask { broker, authoritative: false }));
+            let broker = record.redirect_addresses(options.listener)?;
+            return Ok(LookupStep::Found(Located::Ask { broker, authoritative: false }));
         }
-        self.assign(bundle, cut, asked).await
+        self.assign(bundle, cut, options).await
     }
 
-    async fn assign(&self, bundle: Bundle, cut: &Cut, asked: Asked<'_>) -> Result<Look, StoreError> {
+    async fn assign(
+        &self,
+        bundle: Bundle,
+        cut: &VersionedBundles,
+        options: Asked<'_>,
+    ) -> Result<LookupStep, StoreError> {
         let brokers = self.directory.now();
         let mut candidates = self.candidates(&bundle).await?;
         let load = self.expected_load(&bundle).await?;
@@ -206,22 +219,22 @@ impl Cluster {
             let Some(picked) = picked else { break };
             if picked == self.id() {
                 self.claim(&bundle, cut).await?;
-                return Ok(Look::Again);
+                return Ok(LookupStep::Retry);
             }
             let record: Option<&BrokerRecord> = brokers.get(&picked);
             if let Some(record) = record
                 && self.probe.is_listening(&record.pulsar_service_url).await
             {
-                let broker = record.to_ask(asked.listener)?;
-                return Ok(Look::Found(Located::Ask { broker, authoritative: true }));
+                let broker = record.redirect_addresses(options.listener)?;
+                return Ok(LookupStep::Found(Located::Ask { broker, authoritative: true }));
             }
             self.placement().forget(&name);
             candidates.retain(|candidate| candidate.id != picked);
         }
-        Ok(Look::Wait("no broker can take it"))
+        Ok(LookupStep::Wait("no eligible broker is available"))
     }
 
-    /// The brokers that may have the bundle.
+    /// Returns the brokers that the isolation policies allow to own the bundle.
     pub(super) async fn candidates(&self, bundle: &Bundle) -> Result<Vec<Candidate>, StoreError> {
         let brokers = self.directory.now();
         let mut candidates: Vec<Candidate> = brokers.values().map(Candidate::from).collect();

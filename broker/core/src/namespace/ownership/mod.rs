@@ -1,7 +1,8 @@
-//! Which broker serves a bundle, and how a cluster's brokers agree on it.
+//! Determines which broker serves each bundle, and coordinates bundle ownership across a cluster.
 //!
-//! The protocol and the admin API ask it for every lookup and before every load of a topic. Ownership is a hint for
-//! speed: the broker that opens a topic fences its ledgers, so it must never be what keeps a message safe.
+//! The protocol handlers and the admin API consult this module for every lookup and before every topic load.
+//! Ownership is only an optimization, and message safety must never depend on it: the broker that opens a
+//! topic fences its ledgers.
 
 mod boundaries;
 mod claim;
@@ -38,58 +39,59 @@ pub use split::SplitAt;
 
 use super::error::StoreError;
 
-/// The addresses of a broker, as clients and tools dial them.
+/// The URLs at which clients and tools reach a broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
-    /// `pulsar://host:port`
+    /// The binary protocol URL, as `pulsar://host:port`.
     pub broker_url: String,
-    /// `http://host:port`
+    /// The HTTP URL, as `http://host:port`.
     pub http_url: String,
-    /// `pulsar+ssl://host:port`
+    /// The binary protocol URL with TLS, as `pulsar+ssl://host:port`.
     pub broker_url_tls: Option<String>,
-    /// `https://host:port`
+    /// The HTTPS URL, as `https://host:port`.
     pub http_url_tls: Option<String>,
 }
 
-/// What a lookup says besides the topic.
+/// The options of a topic lookup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Asked<'a> {
-    /// Another broker sent the client here to have the bundle claimed.
+    /// Whether another broker redirected the client here, so that this broker should claim the bundle.
     pub authoritative: bool,
-    /// Which of the owner's addresses the client can dial; `None`: the usual one.
+    /// The advertised listener whose addresses the client needs, or `None` for the default addresses.
     pub listener: Option<&'a str>,
 }
 
-/// The answer to a lookup.
+/// The result of a topic lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Located {
-    /// It serves the topic.
+    /// The contained broker serves the topic.
     Serves(Owner),
-    /// Ask this broker: with `authoritative` it will claim the bundle, without it will say who is to.
+    /// A redirect to another broker. With `authoritative`, that broker claims the bundle. Otherwise it
+    /// chooses the owner.
     Ask { broker: Owner, authoritative: bool },
 }
 
-/// Decides who serves a topic.
+/// Decides which broker serves a topic.
 pub trait Ownership: Send + Sync + 'static {
-    /// Which broker serves the topic; a bundle without an owner is given to one first. Waits, within bounds well below
-    /// what clients wait, while the bundle is on its way from one broker to another.
+    /// Looks up the broker that serves the topic, and first assigns its bundle if that has no owner. While
+    /// the bundle is moving between brokers, waits for a limited time that is well below client timeouts.
     fn locate<'a>(
         &'a self,
         topic: &'a TopicName,
         asked: Asked<'a>,
     ) -> BoxFuture<'a, Result<Located, StoreError>>;
 
-    /// Does this process serve the topic's bundle now? Cheap, and never waits.
+    /// Returns whether this broker currently serves the topic's bundle. The call is cheap and never blocks.
     fn is_owned(&self, topic: &TopicName) -> bool;
 
-    /// Resolves when no hand-over of the topic's bundle by this process is under way, or has been for too long.
+    /// Waits until this broker has finished any handover of the topic's bundle, or until a timeout expires.
     fn settled<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, ()>;
 
-    /// Whether other brokers may serve topics too.
+    /// Returns whether other brokers may serve topics too.
     fn is_shared(&self) -> bool;
 }
 
-/// The only broker of its cluster.
+/// The ownership of a standalone broker, which serves every topic.
 pub struct SingleBroker(pub Owner);
 
 impl Ownership for SingleBroker {

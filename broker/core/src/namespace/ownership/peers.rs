@@ -1,4 +1,4 @@
-//! The other brokers, as the ownership of bundles needs them.
+//! Defines the calls that bundle ownership makes to other brokers.
 
 use futures::future::BoxFuture;
 use magnetar_common::bundles::BundleRange;
@@ -7,15 +7,17 @@ use magnetar_common::topic_name::NamespaceName;
 use super::handover::HandOver;
 use crate::balance::BrokerRecord;
 
-/// Calls other brokers. An error says why there is no answer, or what it was.
+/// A client for calls to other brokers. An error describes the connection failure or the other broker's error
+/// response.
 pub trait Peers: Send + Sync + 'static {
-    /// The broker's load with that of each of its bundles. Earlier versions have no answer: their registrations hold all of it.
-    /// The default also has none, which keeps implementations of `Neighbours`, this trait's former name, compiling.
+    /// Fetches a broker's load report, including per-bundle statistics. Brokers of earlier releases do not
+    /// support the call, and put their full load in their registration instead. The default implementation
+    /// always fails. It exists so that implementations of the deprecated `Neighbours` alias keep compiling.
     fn load_of<'a>(&'a self, _broker: &'a BrokerRecord) -> BoxFuture<'a, Result<BrokerRecord, String>> {
         Box::pin(async { Err("this implementation cannot ask a broker for its load".to_owned()) })
     }
 
-    /// Has the broker take the bundle over. After an error it may have taken it all the same.
+    /// Asks the broker to take over the bundle. After an error, the takeover may still have happened.
     fn take_over<'a>(
         &'a self,
         broker: &'a BrokerRecord,

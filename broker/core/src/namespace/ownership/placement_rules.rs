@@ -1,4 +1,4 @@
-//! What operators have set for the placement of bundles: namespaces that are served apart, and expected loads.
+//! Applies the operators' rules for bundle placement: anti-affinity groups and resource quotas.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -12,19 +12,20 @@ use crate::balance::{BUNDLE_LOAD, Candidate, FailureDomain, ResourceQuota, apart
 use crate::namespace::error::StoreError;
 use crate::namespace::store::NamespaceStore;
 
-/// A namespace that is to be served apart from the others of its group.
+/// The data for placing a namespace away from the other namespaces of its anti-affinity group.
 pub(super) struct AntiAffinity {
     namespace: NamespaceName,
     group: String,
     domains: BTreeMap<String, FailureDomain>,
-    /// Brokers with other namespaces of the group, as the records tell.
+    /// The (broker, namespace) pairs of the group's other namespaces, according to the ownership records.
     served: BTreeSet<(String, String)>,
-    /// Brokers with this namespace.
+    /// The brokers that already serve this namespace.
     same: HashSet<String>,
 }
 
 impl Cluster {
-    /// `None` for a namespace that is in no group.
+    /// Collects the anti-affinity data for a namespace. Returns `None` if the namespace is in no
+    /// anti-affinity group.
     pub(super) async fn anti_affinity(
         &self,
         namespace: &NamespaceName,
@@ -36,9 +37,10 @@ impl Cluster {
         for (bundle, http_url) in self.owners().await? {
             let Some(other) = namespace_of(&bundle) else { continue };
             let group = match self.group_of(&other).await {
-                // It holds up no namespace but its own.
+                // A corrupt record of another namespace must not block the placement of this one.
                 Err(StoreError::Corrupt { key, reason }) => {
-                    tracing::warn!(%key, %reason, "read the group of a namespace");
+                    tracing::warn!(%key, %reason, "could not read a namespace's anti-affinity group; treating the namespace as \
+                         having none");
                     None
                 }
                 group => group?,
@@ -48,7 +50,8 @@ impl Cluster {
         Ok(Some(rule))
     }
 
-    /// One that has no record is in none: brokers own bundles of namespaces that are stored nowhere.
+    /// Returns a namespace's anti-affinity group. A namespace without a record has none, and brokers can own
+    /// bundles of such namespaces.
     async fn group_of(&self, namespace: &NamespaceName) -> Result<Option<String>, StoreError> {
         match self.boundaries().get(namespace).await {
             Ok(cut) => Ok(cut.anti_affinity().map(str::to_owned)),
@@ -57,7 +60,8 @@ impl Cluster {
         }
     }
 
-    /// The broker for a bundle, as the rule asks for it. What was assigned a moment ago counts too, though no record shows it.
+    /// Chooses a broker for a bundle, subject to the anti-affinity rule. Recent assignments are counted too,
+    /// although no ownership record shows them yet.
     pub(super) fn pick(
         &self,
         bundle: &Bundle,
@@ -80,7 +84,8 @@ impl Cluster {
         placement.pick(self.clock.now(), &name, load, &left)
     }
 
-    /// The namespaces of these bundles that are to be apart from others: their loads do not move them.
+    /// Returns the namespaces of these bundles that are in an anti-affinity group. The load balancer does not
+    /// move their bundles.
     pub async fn kept_apart<'a>(
         &self,
         bundles: impl Iterator<Item = &'a String>,
@@ -95,7 +100,7 @@ impl Cluster {
         Ok(namespaces)
     }
 
-    /// What a bundle is expected to cost its broker, as long as its load is unknown.
+    /// Returns the load to assume for a bundle before it is measured, based on its resource quota.
     pub(super) async fn expected_load(&self, (namespace, range): &Bundle) -> Result<f64, StoreError> {
         let store = NamespaceStore::new(Arc::clone(&self.metadata));
         for key in [layout::resource_quota(Some((namespace, *range))), layout::resource_quota(None)] {
@@ -117,7 +122,7 @@ impl AntiAffinity {
     }
 }
 
-/// Of `tenant/namespace/range`.
+/// Parses the namespace from a bundle name of the form `tenant/namespace/range`.
 fn namespace_of(bundle: &str) -> Option<NamespaceName> {
     bundle.rsplit_once('/')?.0.parse().ok()
 }

@@ -1,4 +1,5 @@
-//! Finds out whether a broker still listens: the lease of a killed one lives on for seconds, in which no client should be sent there.
+//! Checks whether a broker still accepts connections. A killed broker's lease lasts for some more seconds,
+//! during which no client should be sent there.
 
 use std::collections::HashMap;
 use std::io;
@@ -9,14 +10,15 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::net::Network;
 use parking_lot::Mutex;
 
-/// How long an answer counts.
-const FRESH: Duration = Duration::from_millis(500);
-/// A broker that does not answer by then may be behind a broken link that the client's own way does not use.
-const PATIENCE: Duration = Duration::from_millis(300);
-/// Addresses remembered.
-const REMEMBERED_MAX: usize = 1024;
+/// How long a probe's result is cached.
+const RESULT_TTL: Duration = Duration::from_millis(500);
+/// Timeout for a probe. A broker that does not respond in time counts as alive, because clients may reach it
+/// over another network path.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Maximum number of cached probe results.
+const CACHED_MAX: usize = 1024;
 
-/// Connects to brokers' ports.
+/// A liveness check that connects to brokers' ports and caches the results.
 pub(super) struct Probe {
     network: Arc<dyn Network>,
     clock: SharedClock,
@@ -28,12 +30,13 @@ impl Probe {
         Self { network, clock, known: Mutex::default() }
     }
 
-    /// False only when the broker's machine refuses the connection; silence proves nothing.
+    /// Returns false only if the broker's host refuses the connection. A timeout does not prove that the
+    /// broker is down.
     pub(super) async fn is_listening(&self, broker_url: &str) -> bool {
         let Some((_, address)) = broker_url.split_once("://") else { return true };
         let now = self.clock.now();
         if let Some((at, listening)) = self.known().get(address)
-            && now.saturating_sub(*at) < FRESH
+            && now.saturating_sub(*at) < RESULT_TTL
         {
             return *listening;
         }
@@ -41,10 +44,10 @@ impl Probe {
             connected = self.network.connect(address) => {
                 !matches!(connected, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused)
             }
-            () = self.clock.sleep(PATIENCE) => true,
+            () = self.clock.sleep(PROBE_TIMEOUT) => true,
         };
         let mut known = self.known();
-        if known.len() >= REMEMBERED_MAX {
+        if known.len() >= CACHED_MAX {
             known.clear();
         }
         known.insert(address.to_owned(), (self.clock.now(), listening));

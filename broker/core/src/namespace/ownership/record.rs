@@ -1,4 +1,4 @@
-//! The records of bundles' owners and of brokers, in Pulsar's JSON.
+//! Defines the records of bundle owners and of the leader, in Pulsar's JSON format.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::super::policies::Others;
 use super::Owner;
 use crate::balance::{BrokerRecord, BundleStats, Listener};
 
-/// Who owns a bundle: the value of its ephemeral key.
+/// A bundle's ownership record, which is stored under an ephemeral key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct BundleOwner {
@@ -18,7 +18,7 @@ pub(super) struct BundleOwner {
     pub(super) native_url_tls: Option<String>,
     pub(super) http_url: String,
     pub(super) http_url_tls: Option<String>,
-    /// Being unloaded: lookups wait for the next owner.
+    /// Whether the bundle is being unloaded. Lookups then wait for the next owner.
     pub(super) disabled: bool,
     pub(super) advertised_listeners: BTreeMap<String, Listener>,
     #[serde(flatten)]
@@ -37,7 +37,7 @@ impl BundleStats {
     }
 }
 
-/// The broker that assigns bundles: the value of the leader's key.
+/// The value of the leader key, which identifies the broker that assigns bundles.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct LeaderRecord {
@@ -46,7 +46,7 @@ pub(super) struct LeaderRecord {
 }
 
 impl BrokerRecord {
-    /// Its usual addresses.
+    /// Returns the broker's default addresses.
     pub fn addresses(&self) -> Owner {
         Owner {
             broker_url: self.pulsar_service_url.clone(),
@@ -56,13 +56,14 @@ impl BrokerRecord {
         }
     }
 
-    /// The addresses for a client that named a listener, or none.
+    /// Returns the broker's addresses for the named advertised listener, or its default addresses for `None`.
     pub(super) fn owner(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
         pick(self.addresses(), &self.advertised_listeners, listener)
     }
 
-    /// The same for one that is to be asked next: its HTTP address is the one that brokers dial, who ask on behalf of clients.
-    pub(super) fn to_ask(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
+    /// Returns the broker's addresses for a lookup redirect. The HTTP URLs are always the default ones,
+    /// because brokers follow the redirect on behalf of clients.
+    pub(super) fn redirect_addresses(&self, listener: Option<&str>) -> Result<Owner, StoreError> {
         let Owner { http_url, http_url_tls, .. } = self.addresses();
         Ok(Owner { http_url, http_url_tls, ..self.owner(listener)? })
     }
@@ -91,7 +92,8 @@ impl BundleOwner {
     }
 }
 
-/// A listener need not have an HTTP address of its own.
+/// Returns the addresses of the named listener, or `usual` if no listener is named. A listener without HTTP
+/// URLs uses the default ones.
 fn pick(
     usual: Owner,
     listeners: &BTreeMap<String, Listener>,
@@ -99,7 +101,9 @@ fn pick(
 ) -> Result<Owner, StoreError> {
     let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(usual) };
     let none = || {
-        let reason = format!("the topic's broker has no listener '{name}'; use one that it advertises");
+        let reason = format!(
+            "the topic's broker has no advertised listener '{name}'; use a name from its --listeners"
+        );
         StoreError::Invalid(reason)
     };
     let listener = listeners.get(name).ok_or_else(none)?;
@@ -118,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_java_broker_wrote_is_understood_and_kept() {
+    fn a_record_from_a_java_broker_is_parsed_and_preserved() {
         let json = r#"{"nativeUrl":"pulsar://h:6650","nativeUrlTls":null,"httpUrl":"http://h:8080","httpUrlTls":null,
             "disabled":false,"advertisedListeners":{"out":{"brokerServiceUrl":"pulsar://x:1","brokerHttpUrl":null}},"new":1}"#;
         let record: BundleOwner = serde_json::from_str(json).expect("an owner");
@@ -129,7 +133,7 @@ mod tests {
         assert_eq!(record.others["new"], 1);
     }
     #[test]
-    fn a_listener_with_an_http_address_is_told_by_it() {
+    fn a_lookup_returns_the_http_address_of_the_listener() {
         let listener = Listener {
             broker_service_url: Some("pulsar://x:1".into()),
             broker_http_url: Some("http://x:2".into()),
@@ -142,6 +146,10 @@ mod tests {
         };
         let http = |owner: Result<Owner, StoreError>| owner.expect("an owner").http_url;
         assert_eq!(http(record.bundle_owner().owner(Some("out"))), "http://x:2");
-        assert_eq!(http(record.to_ask(Some("out"))), "http://h:8080", "brokers ask each other inside");
+        assert_eq!(
+            http(record.redirect_addresses(Some("out"))),
+            "http://h:8080",
+            "brokers call each other at their default addresses"
+        );
     }
 }

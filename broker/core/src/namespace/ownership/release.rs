@@ -1,4 +1,4 @@
-//! Releases bundles: one that moves, or all of them when the broker stops.
+//! Releases bundles, either one at a time when they move, or all of them when the broker stops.
 
 use std::time::Duration;
 
@@ -14,43 +14,46 @@ use super::table::{Bundle, State};
 use crate::balance::BrokerRecord;
 use crate::namespace::error::StoreError;
 
-/// Bundles handed over at a time at the end.
-const AT_A_TIME: usize = 32;
+/// Maximum number of bundles that are handed over concurrently during a drain.
+const DRAIN_CONCURRENCY: usize = 32;
 
-/// Between two tries to free a bundle while the store cannot be reached.
-const RETRY: Duration = Duration::from_millis(300);
+/// Delay between attempts to release a bundle while the metadata store is unreachable.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Why a bundle was not released or split.
+/// The reason why a bundle could not be acquired, unloaded or split.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum BundleError {
-    #[error("bundle {0} is not served by this broker; ask its owner")]
+    #[error("bundle {0} is not served by this broker; send the request to its owner")]
     NotHere(String),
-    #[error("{0} is no bundle of namespace {1}; list its bundles again")]
+    #[error("{0} is not a bundle of namespace {1}; list the namespace's bundles again")]
     Unknown(BundleRange, NamespaceName),
-    #[error("bundle {0} cannot be split there; name a boundary inside it")]
+    #[error("bundle {0} cannot be split at that position; choose a boundary inside its range")]
     NoSuchBoundary(String),
-    #[error("{0} is no broker here; name one of `brokers list`")]
+    #[error("broker {0} is not registered in this cluster; choose one from `brokers list`")]
     NoSuchBroker(String),
-    #[error("broker {1} did not take bundle {0}, which is free for any other; try again")]
+    #[error(
+        "broker {1} did not take over bundle {0}; the bundle was released and any broker can claim it; \
+         retry the request"
+    )]
     NotTaken(String, String),
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// What became of a bundle that was to be given up.
-enum Released {
-    /// This broker does not serve it.
+/// The outcome of releasing a bundle.
+enum ReleaseOutcome {
+    /// This broker did not serve the bundle.
     NotHere,
-    /// It has no owner.
+    /// The bundle was released and has no owner.
     Free,
-    /// The next owner has it.
+    /// The next owner has taken the bundle over.
     HandedOver,
 }
 
 impl Cluster {
-    /// Closes the bundle's topics and hands it to the broker `destination`, or to one of its own choice, and sends the clients
-    /// there. If that one does not take it the bundle is free, and clients look their topics up; with a destination that is
-    /// an error. Lookups wait meanwhile.
+    /// Closes the bundle's topics, hands the bundle to `destination` or to an automatically chosen broker,
+    /// and redirects the clients there. If the handover fails, the bundle is released and clients look their
+    /// topics up again, which is an error only if `destination` was given. Lookups wait during the unload.
     #[magnetar_common::boxed]
     pub async fn unload(
         &self,
@@ -67,16 +70,16 @@ impl Cluster {
             None => None,
         };
         match self.release(&bundle, destination.clone()).await? {
-            Released::NotHere => Err(BundleError::NotHere(format!("{namespace}/{range}"))),
-            Released::Free => match destination {
+            ReleaseOutcome::NotHere => Err(BundleError::NotHere(format!("{namespace}/{range}"))),
+            ReleaseOutcome::Free => match destination {
                 Some(broker) => Err(BundleError::NotTaken(format!("{namespace}/{range}"), broker.broker_id)),
                 None => Ok(()),
             },
-            Released::HandedOver => Ok(()),
+            ReleaseOutcome::HandedOver => Ok(()),
         }
     }
 
-    /// Claims a bundle without an owner.
+    /// Claims a bundle that has no owner.
     pub async fn acquire(&self, namespace: &NamespaceName, range: BundleRange) -> Result<(), BundleError> {
         let cut = self.boundaries.get(namespace).await?;
         if !cut.bundles.has(range) {
@@ -91,45 +94,50 @@ impl Cluster {
         }
     }
 
-    /// Takes no bundle any more, leaves the list of brokers, hands over everything, and ends the lease. What cannot be told to
-    /// the metadata store is free when the lease ends.
+    /// Stops accepting bundles, deregisters this broker and hands over all its bundles. Bundles that cannot
+    /// be released in the metadata store become free when the lease ends.
     pub async fn drain(&self) {
         self.draining.give();
-        // Before the bundles, so that no client is sent here for the next one.
+        // The broker deregisters before it releases bundles, so that none of them is assigned back to it.
         let sign_off = [layout::broker(self.id()), layout::LEADER_BROKER.to_owned()];
         for (index, key) in sign_off.iter().enumerate() {
             if index > 0 && !self.is_leader() {
                 continue;
             }
             if let Err(error) = self.metadata.delete(key, Expect::Any).await {
-                tracing::debug!(key, %error, "sign off");
+                tracing::debug!(key, %error, "could not delete this broker's key while draining; it is deleted when the lease ends");
             }
         }
         let release = |bundle: Bundle| async move {
             if let Err(error) = self.release(&bundle, None).await {
-                tracing::warn!(namespace = %bundle.0, range = %bundle.1, %error, "free a bundle; its lease will");
+                tracing::warn!(namespace = %bundle.0, range = %bundle.1, %error, "could not release the bundle; it is released when the lease expires");
             }
         };
-        stream::iter(self.table.all()).for_each_concurrent(AT_A_TIME, release).await;
+        stream::iter(self.table.all()).for_each_concurrent(DRAIN_CONCURRENCY, release).await;
     }
 
-    /// Ends the lease and the tasks. Resolves once the lease is gone, or the store was asked in vain.
+    /// Stops the background tasks and revokes the lease. Resolves when the lease is revoked or the attempt
+    /// has failed.
     pub async fn stop(&self) {
         let mut session = self.session.subscribe();
         self.stopped.give();
         let _ = session.wait_for(Option::is_none).await;
     }
 
-    async fn release(&self, bundle: &Bundle, next: Option<BrokerRecord>) -> Result<Released, StoreError> {
+    async fn release(
+        &self,
+        bundle: &Bundle,
+        next: Option<BrokerRecord>,
+    ) -> Result<ReleaseOutcome, StoreError> {
         if !self.table.begin_release(bundle) {
-            return Ok(Released::NotHere);
+            return Ok(ReleaseOutcome::NotHere);
         }
-        let _turn = self.turn(bundle).await;
-        // It was split while this waited: the parts stay.
+        let _lock = self.lock_bundle(bundle).await;
+        // The bundle was split while this task waited for the lock. Its parts stay on this broker.
         if self.table.state(bundle).is_none() {
-            return Ok(Released::NotHere);
+            return Ok(ReleaseOutcome::NotHere);
         }
-        // Chosen while the topics are still served, to keep the pause short.
+        // The next owner is chosen while the topics are still served, to keep the interruption short.
         let next = match next {
             Some(next) => Some(next),
             None => self.successor(bundle).await,
@@ -140,33 +148,35 @@ impl Cluster {
                 None => Vec::new(),
             }
         };
-        // Meanwhile other brokers' lookups wait instead of sending clients here.
-        let (mut closed, told) = tokio::join!(close, self.tell_handover(bundle));
-        let version = told.unwrap_or_else(|error| {
-            tracing::debug!(namespace = %bundle.0, range = %bundle.1, %error, "announce a hand-over");
+        // Marking the record makes other brokers' lookups wait instead of sending clients here.
+        let (mut closed, marked) = tokio::join!(close, self.mark_handover(bundle));
+        let version = marked.unwrap_or_else(|error| {
+            tracing::debug!(namespace = %bundle.0, range = %bundle.1, %error, "could not mark the bundle for a handover; releasing it without one");
             None
         });
         if let (Some(version), Some(next)) = (version, next) {
             match self.hand_to(bundle, version, &mut closed, &next).await {
                 Ok(()) => {
                     self.table.remove(bundle);
-                    tracing::info!(namespace = %bundle.0, range = %bundle.1, to = next.broker_id, "handed this bundle over");
-                    return Ok(Released::HandedOver);
+                    tracing::info!(namespace = %bundle.0, range = %bundle.1, to = next.broker_id, "handed the bundle over to its next owner");
+                    return Ok(ReleaseOutcome::HandedOver);
                 }
                 Err(error) => {
-                    tracing::warn!(namespace = %bundle.0, range = %bundle.1, to = next.broker_id, error, "was not taken over");
+                    tracing::warn!(namespace = %bundle.0, range = %bundle.1, to = next.broker_id, error, "could not hand the bundle over; releasing it so that any broker can claim it");
                 }
             }
         }
         let freed = self.free(bundle).await;
-        // Its topics are closed: even if the record is still there, this broker does not serve it any more.
+        // The topics are closed, so this broker stops serving the bundle even if its record could not be
+        // deleted.
         self.table.remove(bundle);
-        tracing::info!(namespace = %bundle.0, range = %bundle.1, "this bundle is free");
-        freed.map(|()| Released::Free)
+        tracing::info!(namespace = %bundle.0, range = %bundle.1, "stopped serving the bundle");
+        freed.map(|()| ReleaseOutcome::Free)
     }
 
-    /// Marks the record; `None` if it is not this broker's.
-    async fn tell_handover(&self, bundle: &Bundle) -> Result<Option<Version>, StoreError> {
+    /// Marks the bundle's ownership record as being handed over, and returns its new version. Returns `None`
+    /// if this broker does not hold the record.
+    async fn mark_handover(&self, bundle: &Bundle) -> Result<Option<Version>, StoreError> {
         let key = layout::bundle_owner(&bundle.0, bundle.1);
         let lease = *self.session.borrow();
         let (Some(lease), Some(found)) = (lease, self.metadata.get(&key).await?) else { return Ok(None) };
@@ -179,15 +189,18 @@ impl Cluster {
         Ok(Some(self.metadata.put_ephemeral(&key, json.into(), expect, lease).await?))
     }
 
-    /// Another owner's record has another lease: it stays. Tried again for as long as a lease lives, after which etcd has
-    /// freed it.
+    /// Deletes the bundle's ownership record, unless another lease holds it. Retries for twice the lease
+    /// time, after which etcd has removed the record anyway.
     async fn free(&self, bundle: &Bundle) -> Result<(), StoreError> {
         let end = self.clock.now() + self.lease * 2;
         loop {
             match self.try_to_free(bundle).await {
                 Err(MetadataError::Unavailable(reason)) if self.clock.now() < end => {
-                    tracing::debug!(reason, "free a bundle: trying again");
-                    self.clock.sleep(RETRY).await;
+                    tracing::debug!(
+                        reason,
+                        "could not release the bundle because the metadata store is unavailable; retrying"
+                    );
+                    self.clock.sleep(RETRY_DELAY).await;
                 }
                 outcome => return outcome.map_err(StoreError::from),
             }

@@ -1,5 +1,5 @@
-//! Measures this broker's load every few seconds. The leader asks for it; the metadata store gets a summary when it has changed
-//! noticeably.
+//! Measures this broker's load every few seconds. The leader fetches the full report, and a summary is
+//! written to the metadata store when the load has changed significantly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,37 +12,40 @@ use magnetar_common::topic_name::TopicName;
 use super::cluster::Cluster;
 use crate::balance::{BUNDLE_LOAD, BrokerRecord, BundleStats};
 
-/// Between two measurements.
+/// Interval between load measurements.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
-/// Topics asked at a time.
-const AT_A_TIME: usize = 32;
-/// A topic that does not answer by then is left out of this report.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of topics whose statistics are requested concurrently.
+const CONCURRENCY: usize = 32;
+/// Timeout for a topic's statistics. A topic that does not respond in time is left out of the report.
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The load as it is registered.
-struct Told {
+/// The load that is currently stored in this broker's registration.
+struct RegisteredLoad {
     load: f64,
-    /// When; `None`: with the registration itself.
+    /// The time of the last update, or `None` if the load is still that of the initial registration.
     at: Option<Duration>,
 }
 
-impl Told {
-    /// A change of less than this share, or of less than two unused bundles, moves nothing.
-    const SHARE: f64 = 0.25;
-    const BUNDLES: f64 = 2.0 * BUNDLE_LOAD;
-    /// Between two writes, however the load swings.
-    const REST: Duration = Duration::from_secs(30);
+impl RegisteredLoad {
+    /// Minimum relative change of the load that triggers an update. The change must also be at least
+    /// `CHANGE_MIN`, the load of two unused bundles.
+    const RELATIVE_CHANGE_MIN: f64 = 0.25;
+    const CHANGE_MIN: f64 = 2.0 * BUNDLE_LOAD;
+    /// Minimum interval between updates of the registration, however much the load changes.
+    const UPDATE_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
     fn is_due(&self, now: Duration, load: f64) -> bool {
-        let rested = self.at.is_none_or(|at| now.saturating_sub(at) >= Self::REST);
-        rested && (load - self.load).abs() >= (self.load * Self::SHARE).max(Self::BUNDLES)
+        let is_interval_over = self.at.is_none_or(|at| now.saturating_sub(at) >= Self::UPDATE_INTERVAL_MIN);
+        is_interval_over
+            && (load - self.load).abs() >= (self.load * Self::RELATIVE_CHANGE_MIN).max(Self::CHANGE_MIN)
     }
 }
 
 impl Cluster {
-    /// Measures until the cluster is left. A summary that cannot be written is tried again with the next measurement.
+    /// Measures the load periodically until the broker drains or stops. A failed update of the summary is
+    /// retried after the next measurement.
     pub(super) async fn keep_reporting(self: Arc<Self>) {
-        let mut told = Told { load: 0.0, at: None };
+        let mut registered = RegisteredLoad { load: 0.0, at: None };
         loop {
             tokio::select! {
                 () = self.stopped.given() => return,
@@ -56,10 +59,13 @@ impl Cluster {
             if self.draining.is_given() {
                 return;
             }
-            if told.is_due(now, load) {
+            if registered.is_due(now, load) {
                 match self.announce(lease).await {
-                    Ok(()) => told = Told { load, at: Some(now) },
-                    Err(error) => tracing::debug!(%error, "register the load"),
+                    Ok(()) => registered = RegisteredLoad { load, at: Some(now) },
+                    Err(error) => {
+                        tracing::debug!(%error, "could not update the load in this broker's registration; retrying after the next \
+                         measurement")
+                    }
                 }
             }
         }
@@ -70,13 +76,13 @@ impl Cluster {
         let ask = |handle: Handle| async move {
             let answer = tokio::select! {
                 stats = handle.stats() => stats.ok(),
-                () = self.clock.sleep(ANSWER_MAX) => None,
+                () = self.clock.sleep(STATS_TIMEOUT) => None,
             };
             Some((handle.name().parse::<TopicName>().ok()?, answer?))
         };
         let answers: Vec<(TopicName, TopicStats)> = stream::iter(handles)
             .map(ask)
-            .buffer_unordered(AT_A_TIME)
+            .buffer_unordered(CONCURRENCY)
             .filter_map(|answer| async { answer })
             .collect()
             .await;
@@ -108,14 +114,14 @@ mod tests {
     #[test]
     fn only_a_load_that_has_changed_noticeably_is_registered_and_not_often() {
         let second = Duration::from_secs;
-        let new = Told { load: 0.0, at: None };
+        let new = RegisteredLoad { load: 0.0, at: None };
         assert!(!new.is_due(second(5), 1.0));
         assert!(new.is_due(second(5), 4.0), "the first bundles");
-        let told = Told { load: 200.0, at: Some(second(5)) };
+        let registered = RegisteredLoad { load: 200.0, at: Some(second(5)) };
         for (at, load, due) in
             [(1_000, 240.0, false), (10, 400.0, false), (35, 400.0, true), (35, 100.0, true)]
         {
-            assert_eq!(told.is_due(second(at), load), due, "{load} after {at} s");
+            assert_eq!(registered.is_due(second(at), load), due, "{load} after {at} s");
         }
     }
 }

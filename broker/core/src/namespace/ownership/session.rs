@@ -1,4 +1,5 @@
-//! Keeps the broker's lease. When it has ended, takes another one, with the bundles that other brokers have not claimed meanwhile.
+//! Maintains the broker's lease. If the lease expires, this module acquires a new one and reclaims the
+//! bundles that no other broker has claimed in the meantime.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,30 +15,31 @@ use super::cluster::Cluster;
 use super::table::{Bundle, State};
 use crate::namespace::error::StoreError;
 
-/// How often the process notes that it runs.
-const PULSE: Duration = Duration::from_millis(200);
-/// Between two tries while the store cannot be reached.
-const RETRY: Duration = Duration::from_millis(300);
-/// Between looks at who owns what, when etcd did not tell.
-const CHECK_AGAIN: Duration = Duration::from_secs(2);
-/// Bundles whose records are looked at or written at a time.
-const AT_A_TIME: usize = 16;
+/// Interval at which the process records that it is running, in order to detect pauses.
+const PULSE_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay between attempts to acquire a lease while the metadata store is unreachable.
+const LEASE_RETRY_DELAY: Duration = Duration::from_millis(300);
+/// Delay before a failed check of bundle ownership is retried.
+const CHECK_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Maximum number of ownership records that are checked or rewritten concurrently.
+const CONCURRENCY: usize = 16;
 
 impl Cluster {
-    /// Whether this broker certainly still had its lease a moment ago. After a stop of the process (or of its machine) it
-    /// does not know until it has asked.
+    /// Returns whether this broker is known to have held its lease a moment ago. After a pause of the process
+    /// or its machine, returns false until the lease has been verified.
     pub(super) fn is_in_session(&self) -> bool {
         let now = millis(self.clock.now());
         let silent = now.saturating_sub(self.pulse_ms.load(Ordering::Acquire));
         self.session.borrow().is_some() && silent < millis(self.lease / 2)
     }
 
-    /// The lease to claim with.
+    /// Returns the lease under which bundles are claimed. Fails with a retriable error while the broker has
+    /// no valid lease.
     pub(super) fn lease(&self) -> Result<LeaseId, StoreError> {
         let lease = *self.session.borrow();
         lease.filter(|_| self.is_in_session()).ok_or_else(|| {
             StoreError::Unplaced(
-                "this broker has lost its lease and is taking another; look it up again".into(),
+                "this broker has lost its lease and is acquiring a new one; look the topic up again".into(),
             )
         })
     }
@@ -46,7 +48,8 @@ impl Cluster {
         self.pulse_ms.store(millis(self.clock.now()), Ordering::Release);
     }
 
-    /// Writes the registration. It stays small however many bundles there are: etcd takes no request above 1.5 MiB.
+    /// Writes this broker's registration. Its size does not depend on the number of bundles, because etcd
+    /// rejects requests above 1.5 MiB.
     pub(super) async fn announce(&self, lease: LeaseId) -> Result<(), MetadataError> {
         let json = serde_json::to_vec(&self.report().summary())
             .map_err(|error| MetadataError::Refused(error.to_string()))?;
@@ -54,7 +57,8 @@ impl Cluster {
         self.metadata.put_ephemeral(&key, json.into(), Expect::Any, lease).await.map(drop)
     }
 
-    /// Runs until [`Cluster::stopped`](Cluster) is given, then ends the lease: whatever is still held is free for others.
+    /// Keeps a lease until [`Cluster::stopped`](Cluster) is signalled, and then revokes it, which releases
+    /// all remaining bundles.
     pub(super) async fn keep_session(self: Arc<Self>, first: Lease) {
         let mut lease = first;
         loop {
@@ -64,17 +68,20 @@ impl Cluster {
                 return;
             }
             self.session.send_replace(None);
-            tracing::warn!("the broker's lease has ended; taking another, and what nobody else has taken");
+            tracing::warn!(
+                "the broker's lease has expired; acquiring a new lease and reclaiming the bundles that no \
+                 other broker has taken"
+            );
             drop(lease);
             lease = loop {
                 if self.stopped.is_given() {
                     return;
                 }
-                match self.take_another().await {
+                match self.replace_lease().await {
                     Ok(lease) => break lease,
                     Err(error) => {
-                        tracing::warn!(%error, "no lease yet; open topics stay open");
-                        self.clock.sleep(RETRY).await;
+                        tracing::warn!(%error, "could not acquire a new lease; retrying while loaded topics stay open");
+                        self.clock.sleep(LEASE_RETRY_DELAY).await;
                     }
                 }
             };
@@ -83,14 +90,14 @@ impl Cluster {
         }
     }
 
-    /// True: stopped. False: the lease is lost.
+    /// Waits until the broker stops or the lease is lost. Returns true if the broker stopped.
     async fn while_alive(&self, lease: &Lease) -> bool {
         loop {
             tokio::select! {
                 biased;
                 () = self.stopped.given() => return true,
                 () = lease.lost() => return false,
-                () = self.clock.sleep(PULSE) => {}
+                () = self.clock.sleep(PULSE_INTERVAL) => {}
             }
             if self.is_in_session() || self.still_registered(lease.id()).await {
                 self.beat();
@@ -98,17 +105,18 @@ impl Cluster {
         }
     }
 
-    /// After a pause of the process: with the old registration the lease still lives.
+    /// Returns whether this broker's registration still exists under `lease`, which proves that the lease
+    /// survived a pause of the process.
     async fn still_registered(&self, lease: LeaseId) -> bool {
         let found = self.metadata.get(&layout::broker(self.id())).await;
         matches!(found, Ok(Some(value)) if value.lease == Some(lease))
     }
 
-    async fn take_another(self: &Arc<Self>) -> Result<Lease, MetadataError> {
+    async fn replace_lease(self: &Arc<Self>) -> Result<Lease, MetadataError> {
         let lease = self.metadata.grant_lease(self.lease).await?;
         let mut outcomes = stream::iter(self.table.all())
             .map(|bundle| self.reaffirm(bundle, lease.id()))
-            .buffer_unordered(AT_A_TIME);
+            .buffer_unordered(CONCURRENCY);
         while let Some(outcome) = outcomes.next().await {
             outcome?;
         }
@@ -117,10 +125,11 @@ impl Cluster {
         Ok(lease)
     }
 
-    /// Makes a bundle that is held ours under this lease, or gives it up if another broker has it: its topics close at once.
+    /// Reclaims a held bundle under this lease. If another broker owns it, closes its topics immediately and
+    /// stops serving it.
     pub(super) async fn reaffirm(&self, bundle: Bundle, lease: LeaseId) -> Result<(), MetadataError> {
-        let turn = self.turn(&bundle).await;
-        // What is being released goes its own way.
+        let lock = self.lock_bundle(&bundle).await;
+        // A bundle that is already being released is left to that release.
         if self.table.state(&bundle) != Some(State::Serving) || self.hold(&bundle, lease).await? {
             return Ok(());
         }
@@ -130,11 +139,12 @@ impl Cluster {
             topics.close_bundle(&bundle.0, bundle.1).await;
         }
         self.table.remove(&bundle);
-        drop(turn);
+        drop(lock);
         Ok(())
     }
 
-    /// False: another broker has it, or it is no bundle any more.
+    /// Ensures that the bundle's ownership record belongs to `lease`. Returns false if another broker owns
+    /// the bundle or the bundle has ceased to exist.
     async fn hold(&self, bundle: &Bundle, lease: LeaseId) -> Result<bool, MetadataError> {
         let key = layout::bundle_owner(&bundle.0, bundle.1);
         loop {
@@ -146,7 +156,7 @@ impl Cluster {
             };
             let ops = match self.metadata.get(&key).await? {
                 Some(found) if found.lease == Some(lease) => return Ok(true),
-                // Left by our earlier lease.
+                // The record was written under this broker's previous lease.
                 Some(found) if found.bytes == self.owner_json => vec![put(Expect::Version(found.version))],
                 Some(_) => return Ok(false),
                 None => {
@@ -171,7 +181,7 @@ impl Cluster {
         }
     }
 
-    /// Follows changes of boundaries and owners.
+    /// Watches bundle boundaries and ownership records, and reacts to their changes until the broker stops.
     pub(super) async fn follow_changes(self: Arc<Self>, mut boundaries: Watch, mut owners: Watch) {
         loop {
             tokio::select! {
@@ -185,7 +195,7 @@ impl Cluster {
                     Some(WatchEvent::Deleted { key }) => {
                         if let Some(namespace) = namespace_of(&key, layout::LOCAL_POLICIES) {
                             self.boundaries.forget(&namespace);
-                            self.let_go_of(namespace);
+                            self.release_namespace(namespace);
                         }
                     }
                     Some(WatchEvent::Resync) => self.boundaries.forget_all(),
@@ -209,15 +219,16 @@ impl Cluster {
         }
     }
 
-    /// Releases the bundles of a deleted namespace: a new one of that name may have other boundaries.
-    fn let_go_of(self: &Arc<Self>, namespace: NamespaceName) {
+    /// Releases the bundles of a deleted namespace, because a new namespace of the same name may have other
+    /// boundaries.
+    fn release_namespace(self: &Arc<Self>, namespace: NamespaceName) {
         let mut bundles = self.table.all();
         bundles.retain(|bundle| bundle.0 == namespace);
         let cluster = Arc::clone(self);
         tokio::spawn(async move {
             for (namespace, range) in bundles {
                 if let Err(error) = cluster.unload(&namespace, range, None).await {
-                    tracing::debug!(%namespace, %range, %error, "let go of a deleted namespace's bundle");
+                    tracing::debug!(%namespace, %range, %error, "could not release a bundle of a deleted namespace");
                 }
             }
         });
@@ -227,11 +238,12 @@ impl Cluster {
         self.owners.send_modify(|count| *count += 1);
     }
 
-    /// For records of this broker's bundles that others have deleted: writes them again, or gives the bundle up.
+    /// Checks the ownership records of these bundles after they may have been deleted externally. Each record
+    /// is rewritten, or the bundle is given up if another broker owns it.
     fn check_held(self: &Arc<Self>, bundles: Vec<Bundle>) {
         let serving = |bundle: &Bundle| self.table.state(bundle) == Some(State::Serving);
         let bundles: Vec<Bundle> = bundles.into_iter().filter(serving).collect();
-        // Without a session the next one looks at everything.
+        // Without a lease nothing is done here, because acquiring the next lease rechecks all bundles.
         let Some(lease) = self.session.borrow().filter(|_| !bundles.is_empty()) else { return };
         let cluster = Arc::clone(self);
         tokio::spawn(async move {
@@ -239,12 +251,12 @@ impl Cluster {
             loop {
                 let mut failed = Vec::new();
                 for bundle in left {
-                    // The next session looks at everything.
+                    // Acquiring a new lease rechecks all bundles, so this task can stop.
                     if cluster.stopped.is_given() || *cluster.session.borrow() != Some(lease) {
                         return;
                     }
                     if let Err(error) = cluster.reaffirm(bundle.clone(), lease).await {
-                        tracing::warn!(%error, "cannot check who owns a bundle that this broker serves; trying again");
+                        tracing::warn!(%error, "could not check the ownership of a bundle that this broker serves; retrying");
                         failed.push(bundle);
                     }
                 }
@@ -252,7 +264,7 @@ impl Cluster {
                     return;
                 }
                 left = failed;
-                cluster.clock.sleep(CHECK_AGAIN).await;
+                cluster.clock.sleep(CHECK_RETRY_DELAY).await;
             }
         });
     }

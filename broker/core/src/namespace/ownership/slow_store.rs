@@ -1,4 +1,4 @@
-//! A metadata store whose answers to reads arrive late, for tests of what happens meanwhile.
+//! Provides a metadata store that delays the responses to reads, for tests of races.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +9,17 @@ use magnetar_common::metadata::{
 };
 use tokio::sync::Semaphore;
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
 
-/// A read has happened when it is first polled; its answer takes a permit.
-pub(super) struct Slow {
+/// A store that executes each read when it is first polled, but returns the result only after acquiring a
+/// permit.
+pub(super) struct SlowStore {
     pub(super) store: SharedMetadata,
     pub(super) answers: Arc<Semaphore>,
 }
 
-impl MetadataStore for Slow {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Value>> {
+impl MetadataStore for SlowStore {
+    fn get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         Box::pin(async move {
             let found = self.store.get(key).await;
             self.answers.acquire().await.expect("never closed").forget();
@@ -26,7 +27,7 @@ impl MetadataStore for Slow {
         })
     }
 
-    fn children<'a>(&'a self, key: &'a str) -> Answer<'a, Vec<String>> {
+    fn children<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Vec<String>> {
         self.store.children(key)
     }
 
@@ -35,15 +36,15 @@ impl MetadataStore for Slow {
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Answer<'a, Vec<(String, Value)>> {
+    ) -> StoreFuture<'a, Vec<(String, Value)>> {
         self.store.scan(prefix, after, limit)
     }
 
-    fn transact(&self, ops: Vec<Op>) -> Answer<'_, Vec<Option<Version>>> {
+    fn transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
         self.store.transact(ops)
     }
 
-    fn next_sequence<'a>(&'a self, parent: &'a str) -> Answer<'a, u64> {
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> StoreFuture<'a, u64> {
         self.store.next_sequence(parent)
     }
 
@@ -51,7 +52,7 @@ impl MetadataStore for Slow {
         self.store.watch(prefix)
     }
 
-    fn grant_lease(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {
         self.store.grant_lease(ttl)
     }
 }

@@ -1,4 +1,4 @@
-//! Splits a bundle without closing a topic: both parts stay with the owner.
+//! Splits a bundle without closing any topic. Both parts stay with the same owner.
 
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
@@ -10,19 +10,20 @@ use super::release::BundleError;
 use super::table::State;
 use crate::namespace::error::StoreError;
 
-/// Where a bundle is cut.
+/// The rule for choosing the boundary at which a bundle is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SplitAt {
-    /// In the middle of its hashes.
+    /// The midpoint of the bundle's hash range.
     Middle,
-    /// So that both parts have as many of the topics in memory.
+    /// The hash that divides the bundle's loaded topics equally.
     TopicCount,
-    /// At this boundary.
+    /// An explicit boundary hash.
     Hash(u32),
 }
 
 impl SplitAt {
-    /// The boundary; `hashes` are those of the bundle's topics in memory. `None`: the bundle is too narrow.
+    /// Returns the boundary at which to split `range`, or `None` if the range is too narrow. `hashes` are the
+    /// hashes of the bundle's loaded topics.
     pub fn boundary(self, range: BundleRange, mut hashes: Vec<u32>) -> Option<u32> {
         match self {
             SplitAt::Middle => range.midpoint(),
@@ -30,7 +31,7 @@ impl SplitAt {
             SplitAt::TopicCount => {
                 hashes.sort_unstable();
                 let median = hashes.get(hashes.len() / 2).copied();
-                // With fewer than two topics any cut is as good.
+                // The midpoint is used if the topics offer no usable median.
                 median.filter(|hash| *hash > range.low()).or_else(|| range.midpoint())
             }
         }
@@ -38,8 +39,8 @@ impl SplitAt {
 }
 
 impl Cluster {
-    /// Cuts a bundle that this broker serves: boundaries and owners change in one transaction, so that no hash is ever
-    /// without an owner, or with two. Gives the two parts.
+    /// Splits a bundle that this broker serves, and returns the two parts. Boundaries and ownership records
+    /// change in one transaction, so every hash always has exactly one owner.
     pub async fn split(
         &self,
         namespace: &NamespaceName,
@@ -50,8 +51,9 @@ impl Cluster {
         let name = format!("{namespace}/{range}");
         let hashes = self.topics().map_or(Vec::new(), |topics| topics.hashes(namespace, range));
         let at = at.boundary(range, hashes).ok_or_else(|| BundleError::NoSuchBoundary(name.clone()))?;
-        // Of the parts, too: their records are there before this broker knows that it serves them.
-        let _turns = self.turn_of_parts(&bundle, at).await;
+        // The parts are locked too, because their ownership records exist before this broker's table lists
+        // them.
+        let _locks = self.lock_for_split(&bundle, at).await;
         if self.table.state(&bundle) != Some(State::Serving) {
             return Err(BundleError::NotHere(name));
         }
@@ -83,13 +85,13 @@ impl Cluster {
         self.boundaries.forget(namespace);
         match outcome {
             Ok(_) => {}
-            // Whether it happened is in the boundaries.
+            // The response was lost, but the stored boundaries show that the split was applied.
             Err(MetadataError::Unavailable(_))
                 if self.boundaries.read(namespace).await.is_ok_and(|now| now.bundles.has(parts[1])) => {}
             Err(error) => return Err(StoreError::from(error).into()),
         }
         self.table.split(&bundle, &parts);
-        tracing::info!(%namespace, %range, boundary = format!("{at:#010x}"), "split this bundle");
+        tracing::info!(%namespace, %range, boundary = format!("{at:#010x}"), "split the bundle");
         Ok(parts)
     }
 }

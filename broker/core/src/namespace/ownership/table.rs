@@ -1,6 +1,8 @@
-//! The bundles that this broker holds. Asked before every load of a topic, so it never waits.
+//! Tracks the bundles that this broker holds. The table is consulted before every topic load, so it never
+//! waits.
 //!
-//! Must never know of the metadata store: the code that changes a record there changes the table too, under the bundle's turn.
+//! This module must never access the metadata store. Code that changes an ownership record also updates the
+//! table, while it holds the bundle's lock.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,19 +14,19 @@ use tokio::sync::watch;
 /// A bundle of a namespace.
 pub(super) type Bundle = (NamespaceName, BundleRange);
 
-/// What this broker does with a bundle that it holds.
+/// The state of a bundle that this broker holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Its topics are loaded on demand.
+    /// The bundle's topics are loaded on demand.
     Serving,
-    /// Its topics are being closed; nothing is loaded any more.
+    /// The bundle's topics are being closed, and no further topic is loaded.
     Releasing,
 }
 
-/// The bundles of one namespace by their first hash.
+/// The held bundles of one namespace, by their lowest hash.
 type Ranges = BTreeMap<u32, (BundleRange, State)>;
 
-/// Ranges of one namespace never overlap.
+/// The bundles that this broker holds. The ranges of one namespace never overlap.
 pub(super) struct Table {
     held: Mutex<HashMap<NamespaceName, Ranges>>,
     changes: watch::Sender<u64>,
@@ -37,14 +39,14 @@ impl Default for Table {
 }
 
 impl Table {
-    /// What is done with the bundle that a hash falls into, if it is held.
+    /// Returns the state of the bundle that contains the hash, if this broker holds it.
     pub(super) fn find(&self, namespace: &NamespaceName, hash: u32) -> Option<State> {
         let held = self.held();
         let (_, (range, state)) = held.get(namespace)?.range(..=hash).next_back()?;
         range.contains(hash).then_some(*state)
     }
 
-    /// The bundle that a hash falls into, if it is held.
+    /// Returns the range of the bundle that contains the hash, if this broker holds it.
     pub(super) fn range(&self, namespace: &NamespaceName, hash: u32) -> Option<BundleRange> {
         let held = self.held();
         let (_, (range, _)) = held.get(namespace)?.range(..=hash).next_back()?;
@@ -57,7 +59,7 @@ impl Table {
         (found == range).then_some(*state)
     }
 
-    /// Every bundle held, in order.
+    /// Returns all held bundles, sorted.
     pub(super) fn all(&self) -> Vec<Bundle> {
         let held = self.held();
         let of = |(namespace, ranges): (&NamespaceName, &Ranges)| {
@@ -74,7 +76,7 @@ impl Table {
         self.changed();
     }
 
-    /// False if it is not held, or being released already.
+    /// Marks a bundle as being released. Returns false if it is not held or is already being released.
     pub(super) fn begin_release(&self, (namespace, range): &Bundle) -> bool {
         let mut held = self.held();
         let found = held.get_mut(namespace).and_then(|ranges| ranges.get_mut(&range.low()));
@@ -98,7 +100,7 @@ impl Table {
         self.changed();
     }
 
-    /// Puts the parts in the place of the whole: no hash between is unserved for a moment.
+    /// Atomically replaces a bundle with its parts, so that no hash is unserved in between.
     pub(super) fn split(&self, (namespace, whole): &Bundle, parts: &[BundleRange]) {
         let mut held = self.held();
         let ranges = held.entry(namespace.clone()).or_default();
@@ -107,7 +109,7 @@ impl Table {
         self.changed();
     }
 
-    /// Sees every change from now on.
+    /// Returns a receiver that is notified of every later change to the table.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

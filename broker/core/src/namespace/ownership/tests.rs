@@ -1,4 +1,4 @@
-//! Several brokers over one store in memory, without topics that could be opened.
+//! Tests bundle ownership with several brokers that share an in-memory store and cannot load topics.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
@@ -15,7 +15,7 @@ use magnetar_common::{Environment, layout};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use super::slow_store::Slow;
+use super::slow_store::SlowStore;
 use super::*;
 use crate::balance::BrokerRecord;
 use crate::namespace::{
@@ -23,8 +23,8 @@ use crate::namespace::{
     heartbeat_of,
 };
 
-/// Bounds what takes milliseconds.
-const SOON: Duration = Duration::from_secs(20);
+/// Timeout for operations that normally take milliseconds.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct NoTopics;
 
@@ -35,14 +35,14 @@ impl LoadTopic for NoTopics {
 }
 
 /// Calls the other brokers of this process without a network.
-struct Direct;
+struct InProcessPeers;
 
 fn brokers_of_all_tests() -> MutexGuard<'static, HashMap<String, Weak<Cluster>>> {
     static BROKERS: LazyLock<Mutex<HashMap<String, Weak<Cluster>>>> = LazyLock::new(Mutex::default);
     BROKERS.lock().expect("no panic")
 }
 
-impl Peers for Direct {
+impl Peers for InProcessPeers {
     fn load_of<'a>(&'a self, broker: &'a BrokerRecord) -> BoxFuture<'a, Result<BrokerRecord, String>> {
         async move {
             let asked = brokers_of_all_tests().get(&broker.broker_id).and_then(Weak::upgrade);
@@ -72,7 +72,7 @@ impl Peers for Direct {
 struct Broker {
     cluster: Arc<Cluster>,
     topics: Arc<TopicRegistry>,
-    /// Somebody listens at the address told to clients.
+    /// A listener at the advertised address, so that liveness probes succeed.
     _port: TcpListener,
 }
 
@@ -103,7 +103,7 @@ async fn broker_in(store: &MemoryStore, environment: Environment) -> Broker {
     let ownership = Arc::clone(&cluster) as Arc<dyn Ownership>;
     let topics =
         TopicRegistry::new(NamespaceStore::new(metadata), Arc::new(NoTopics), auto_create, ownership);
-    cluster.register(&topics, Arc::new(Direct)).await.expect("registered");
+    cluster.register(&topics, Arc::new(InProcessPeers)).await.expect("registered");
     brokers_of_all_tests().insert(cluster.id().to_owned(), Arc::downgrade(&cluster));
     Broker { cluster, topics, _port: port }
 }
@@ -112,12 +112,12 @@ fn topic(name: &str) -> TopicName {
     name.parse().expect("a topic name")
 }
 
-/// Follows answers as clients do.
+/// Looks a topic up and follows redirects, as a client does.
 async fn find(brokers: &[&Broker], first: usize, topic: &TopicName) -> Owner {
     let (mut asked, mut authoritative) = (brokers[first], false);
     for _ in 0..20 {
         let request = Asked { authoritative, listener: None };
-        let located = tokio::time::timeout(SOON, asked.cluster.locate(topic, request)).await;
+        let located = tokio::time::timeout(TIMEOUT, asked.cluster.locate(topic, request)).await;
         match located.expect("in time").expect("an answer") {
             Located::Serves(owner) => return owner,
             Located::Ask { broker, authoritative: decided } => {
@@ -136,14 +136,14 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             clock.sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(SOON, wait).await.unwrap_or_else(|_| panic!("{what}: not in time"));
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
 }
 
 fn topics_of_all_bundles() -> Vec<TopicName> {
     (0..40).map(|number| topic(&format!("t-{number}"))).collect()
 }
 
-/// How many brokers would load the topic.
+/// Returns the number of brokers that consider themselves the topic's owner.
 fn servers(brokers: &[&Broker], topic: &TopicName) -> usize {
     brokers.iter().filter(|broker| broker.cluster.is_owned(topic)).count()
 }
@@ -171,7 +171,8 @@ async fn every_lookup_names_the_one_broker_that_serves_the_topic() {
     assert!(record.expect("get").expect("a record").lease.is_some(), "ownership ends with the lease");
 }
 
-/// Each broker wrote the load of all its bundles every five seconds, until etcd's space ran out after some days.
+/// Regression test: each broker wrote the load of all its bundles every five seconds, which filled etcd
+/// within days.
 #[tokio::test]
 async fn a_steady_load_is_registered_once_and_the_leader_knows_every_bundle_all_the_same() {
     let store = store().await;
@@ -236,7 +237,7 @@ async fn a_drained_brokers_bundles_are_served_by_the_others_at_once() {
 }
 
 #[tokio::test]
-async fn a_lost_lease_costs_only_the_bundles_that_somebody_took() {
+async fn a_lost_lease_costs_only_the_bundles_that_another_broker_took() {
     let store = store().await;
     let a = broker(&store).await;
     let names = topics_of_all_bundles();
@@ -246,7 +247,8 @@ async fn a_lost_lease_costs_only_the_bundles_that_somebody_took() {
     let held = a.cluster.held();
     assert_eq!(held.len(), 4);
     let b = broker(&store).await;
-    // The process was stopped: its lease ends, and before it can do anything one bundle is taken.
+    // This simulates a paused process: its lease expires, and another broker takes one bundle before it can
+    // react.
     let lease = a.cluster.session.borrow().expect("a lease");
     store.expire(lease);
     let taken = &held[0];
@@ -257,7 +259,7 @@ async fn a_lost_lease_costs_only_the_bundles_that_somebody_took() {
     assert_eq!(a.cluster.held(), held[1..].to_vec());
     for topic in &names {
         let owner = find(&[&a, &b], 0, topic).await;
-        // Asked itself, the taker finds its record and serves.
+        // A lookup at the new owner makes it find its record and serve the bundle.
         assert_eq!(find(&[&a, &b], 1, topic).await, owner);
         assert_eq!(
             owner.broker_url == b.cluster.record.pulsar_service_url,
@@ -270,7 +272,7 @@ async fn a_lost_lease_costs_only_the_bundles_that_somebody_took() {
 }
 
 #[tokio::test]
-async fn a_record_that_somebody_deleted_is_written_again() {
+async fn an_externally_deleted_ownership_record_is_rewritten() {
     let store = store().await;
     let a = broker(&store).await;
     let name = topic("x");
@@ -298,7 +300,7 @@ async fn a_split_leaves_no_hash_unserved_and_its_parts_move_by_themselves() {
     assert!(here.cluster.is_owned(name), "no topic was closed");
     assert_eq!(here.cluster.boundaries().get(&namespace).await.expect("read").bundles.count(), 5);
 
-    // The other broker remembers the boundaries of before: a claim that rests on them must fail.
+    // The other broker has cached the boundaries from before the split, and a claim based on them must fail.
     let moved = parts.into_iter().find(|part| part.contains(name.bundle_hash())).expect("a part");
     until("both know each other", async || here.cluster.directory().now().len() == 2).await;
     here.cluster.unload(&namespace, moved, Some(there.cluster.id())).await.expect("unloaded");
@@ -306,11 +308,14 @@ async fn a_split_leaves_no_hash_unserved_and_its_parts_move_by_themselves() {
     let owner = find(&brokers, 0, name).await;
     assert_eq!(owner.broker_url, there.cluster.record.pulsar_service_url);
     assert!(names.iter().all(|name| servers(&brokers, name) <= 1));
-    assert!(here.cluster.split(&namespace, moved, SplitAt::Middle).await.is_err(), "it is not here any more");
+    assert!(
+        here.cluster.split(&namespace, moved, SplitAt::Middle).await.is_err(),
+        "the bundle has moved to the other broker"
+    );
 }
 
 #[tokio::test]
-async fn a_deleted_namespace_leaves_nothing_and_may_come_back_cut_otherwise() {
+async fn a_deleted_namespace_leaves_nothing_and_can_be_recreated_with_other_bundles() {
     let store = store().await;
     let (a, b) = (broker(&store).await, broker(&store).await);
     let brokers = [&a, &b];
@@ -335,7 +340,7 @@ async fn a_deleted_namespace_leaves_nothing_and_may_come_back_cut_otherwise() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_is_its_brokers_own_until_that_is_gone() {
+async fn a_heartbeat_topic_belongs_to_its_broker_until_that_broker_leaves() {
     let store = store().await;
     let (a, b) = (broker(&store).await, broker(&store).await);
     until("both know each other", async || b.cluster.directory().now().len() == 2).await;
@@ -346,7 +351,7 @@ async fn a_heartbeat_is_its_brokers_own_until_that_is_gone() {
 }
 
 #[tokio::test]
-async fn a_late_request_takes_no_bundle_from_who_has_it_by_now() {
+async fn a_late_handover_request_does_not_take_a_bundle_from_its_new_owner() {
     let store = store().await;
     let (a, b) = (broker(&store).await, broker(&store).await);
     let name = topic("x");
@@ -365,7 +370,7 @@ async fn a_late_request_takes_no_bundle_from_who_has_it_by_now() {
 }
 
 #[tokio::test]
-async fn a_bundle_that_nobody_takes_over_is_free_for_everybody() {
+async fn a_failed_handover_releases_the_bundle() {
     let store = store().await;
     let (a, b) = (broker(&store).await, broker(&store).await);
     let name = topic("x");
@@ -383,33 +388,34 @@ async fn a_bundle_that_nobody_takes_over_is_free_for_everybody() {
 }
 
 #[tokio::test]
-async fn a_claim_on_yesterdays_boundaries_does_not_happen() {
+async fn a_claim_with_outdated_boundaries_fails() {
     let store = store().await;
     let (a, b) = (broker(&store).await, broker(&store).await);
     let name = topic("x");
     find(&[&a], 0, &name).await;
     let (namespace, whole) = a.cluster.held()[0].clone();
-    let yesterday = b.cluster.boundaries().get(&namespace).await.expect("read");
+    let outdated = b.cluster.boundaries().get(&namespace).await.expect("read");
     a.cluster.split(&namespace, whole, SplitAt::Middle).await.expect("a split");
-    b.cluster.claim(&(namespace.clone(), whole), &yesterday).await.expect("no error");
-    assert!(b.cluster.held().is_empty(), "the whole is no bundle any more");
+    b.cluster.claim(&(namespace.clone(), whole), &outdated).await.expect("no error");
+    assert!(b.cluster.held().is_empty(), "the bundle was split and cannot be claimed");
     assert!(store.get(&layout::bundle_owner(&namespace, whole)).await.expect("get").is_none());
 }
 
-/// The broker went on with the boundaries of before a split by another one: the news of it came while they were being read, when
-/// there was nothing to forget yet.
+/// Regression test: a broker cached outdated boundaries if the notification of a split arrived during the
+/// read, when there was no cache entry to invalidate yet.
 #[tokio::test]
-async fn boundaries_that_change_while_they_are_read_are_not_remembered() {
+async fn boundaries_that_change_while_they_are_read_are_not_cached() {
     let store = store().await;
     let a = broker(&store).await;
     let name = topic("x");
     find(&[&a], 0, &name).await;
     let (namespace, whole) = a.cluster.held()[0].clone();
     let answers = Arc::new(Semaphore::new(0));
-    let slow = Boundaries::new(Arc::new(Slow { store: Arc::new(store.clone()), answers: answers.clone() }));
+    let slow =
+        Boundaries::new(Arc::new(SlowStore { store: Arc::new(store.clone()), answers: answers.clone() }));
     let read = slow.get(&namespace);
     tokio::pin!(read);
-    assert!((&mut read).now_or_never().is_none(), "its answer is on its way");
+    assert!((&mut read).now_or_never().is_none(), "the read is still pending");
     a.cluster.split(&namespace, whole, SplitAt::Middle).await.expect("a split");
     slow.forget(&namespace);
     answers.add_permits(2);

@@ -1,7 +1,8 @@
-//! Decides whether a topic may be loaded or created, and as what.
+//! Decides whether a topic may be loaded or created, and whether it is created with partitions.
 //!
-//! A decision is returned as [`Conditions`], which the transaction that opens the topic checks again. So a topic is never
-//! created in a namespace, or as a partition of a topic, whose deletion began after the decision.
+//! A decision is returned as [`Conditions`], which the transaction that opens the topic checks again. A topic
+//! is therefore never created in a namespace, or as a partition of a topic, whose deletion began after the
+//! decision.
 
 use magnetar_broker_log::managed_ledger::Conditions;
 use magnetar_common::layout;
@@ -13,7 +14,8 @@ use crate::namespace::error::{LoadError, StoreError};
 use crate::namespace::marks::Target;
 use crate::namespace::policies::{PartitionedTopicMetadata, Policies};
 
-/// Clients name their dead-letter and retry topics with these suffixes.
+/// The name suffixes of clients' dead-letter and retry topics, which are always auto-created without
+/// partitions.
 const UNPARTITIONED_SUFFIXES: [&str; 2] = ["-DLQ", "-RETRY"];
 
 /// The reason for a load.
@@ -35,8 +37,8 @@ pub(super) fn existing(topic: &TopicName) -> Conditions {
 }
 
 impl TopicRegistry {
-    /// Returns how many partitions clients shall see, which is 0 for a plain topic. With `create`, a missing topic gets its
-    /// partitioned-topic record here if that is what its first use creates.
+    /// Returns the partition count to report to clients, which is 0 for a non-partitioned topic. With
+    /// `create`, a missing topic is created here if the namespace auto-creates partitioned topics.
     #[magnetar_common::boxed]
     pub async fn partitions_for_use(&self, topic: &TopicName, create: bool) -> Result<u32, LoadError> {
         let (policies, _) = self.policies(topic).await?;
@@ -67,8 +69,8 @@ impl TopicRegistry {
         }
     }
 
-    /// Returns `None` if the namespace does not allow auto-creation. Otherwise returns the number of partitions that its
-    /// policies ask for, or 0.
+    /// Returns the number of partitions with which the topic would be auto-created (0 for a non-partitioned
+    /// topic), or `None` if the namespace does not allow auto-creation.
     pub async fn first_use(&self, topic: &TopicName) -> Result<Option<u32>, LoadError> {
         let (policies, _) = self.policies(topic).await?;
         Ok(self.may_create(&policies).then(|| partitions_at_creation(&policies)))
@@ -128,8 +130,8 @@ impl TopicRegistry {
         }
 
         self.store.check_regular(topic).await?;
-        // The clients of a deleted partitioned topic still ask for its partitions. If that created them, they would accept
-        // messages that no consumer of the topic reads.
+        // Partitions are never auto-created. Clients of a deleted partitioned topic still ask for them, and
+        // recreated partitions would accept messages that no consumer of the topic reads.
         let is_auto_created =
             intent == Intent::UseOrCreate && topic.partition().is_none() && self.may_create(policies);
         if intent != Intent::Create && !is_auto_created {
@@ -139,13 +141,14 @@ impl TopicRegistry {
         if topic.domain() == Domain::Persistent {
             checks.push(Op::Check { key: layout::scalable_topic(topic), expect: Expect::Missing });
             if !is_counted {
-                self.store.check_room_for(topic, 1).await?;
+                self.store.check_topic_limit_for(topic, 1).await?;
             }
         }
         Ok(Some(checks))
     }
 
-    /// An active segment is created on first use. A sealed one must not be, because it would accept messages again.
+    /// Returns the checks under which a segment may be created, or `None` if it may only be opened. An active
+    /// segment is created on first use. A sealed one must not be, because it would accept messages again.
     async fn admit_segment(&self, name: &TopicName) -> Result<Option<Vec<Op>>, LoadError> {
         let not_found = || LoadError::NotFound(name.clone());
         let found = self.store.scalable(name).await?.filter(|(record, _)| !record.deleted);
@@ -162,7 +165,8 @@ impl TopicRegistry {
         if self.store.topic_exists(name).await? { Ok(None) } else { Err(not_found()) }
     }
 
-    /// Returns the policies in force for the topic's namespace, and the check that its record has not changed since.
+    /// Returns the effective policies of the topic's namespace, and a transaction check that its record is
+    /// unchanged.
     async fn policies(&self, topic: &TopicName) -> Result<(Policies, Op), LoadError> {
         let key = layout::namespace(topic.namespace());
         let found =

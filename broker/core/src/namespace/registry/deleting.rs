@@ -13,15 +13,16 @@ use super::{Slot, TopicRegistry};
 use crate::namespace::error::LoadError;
 use crate::namespace::loading::Purpose;
 
-/// The exclusive right to delete a topic in this process. No load of the topic begins until it is dropped.
-pub(crate) struct Deleting<'a> {
+/// A guard for the exclusive right to delete a topic in this process. No load of the topic starts until it is
+/// dropped.
+pub(crate) struct DeletionGuard<'a> {
     registry: &'a TopicRegistry,
     topic: &'a TopicName,
     ended: Signal,
-    found: Found,
+    found: TopicToDelete,
 }
 
-enum Found {
+enum TopicToDelete {
     Nothing,
     /// The topic is in the registry, and clients may be using it.
     Served(Handle),
@@ -30,8 +31,8 @@ enum Found {
 }
 
 impl TopicRegistry {
-    /// Deletes the topic's log and subscriptions, and runs `left` before the topic can be loaded again. Without `force` the
-    /// result is `InUse` while clients are connected.
+    /// Deletes the topic's log and subscriptions, and then runs `left` before the topic can be loaded again.
+    /// Without `force`, fails with `InUse` while clients are connected.
     pub async fn delete<T>(
         self: &Arc<Self>,
         topic: &TopicName,
@@ -43,12 +44,13 @@ impl TopicRegistry {
         Ok(left.await)
     }
 
-    /// Waits for other deletions of the topic, and loads it if it is stored. The checks for ordinary use do not apply: a
-    /// partition must be deleted even if no record counts it.
+    /// Starts a deletion: waits for other deletions of the topic, blocks new loads, and loads the topic if it
+    /// is stored. The checks for ordinary use do not apply, because a partition must be deleted even if no
+    /// record counts it.
     pub(crate) async fn begin_deletion<'a>(
         &'a self,
         topic: &'a TopicName,
-    ) -> Result<Deleting<'a>, LoadError> {
+    ) -> Result<DeletionGuard<'a>, LoadError> {
         let (mut deleting, slot) = self.hold_back_loads(topic).await;
         let served = match slot {
             Some(Slot::Loaded(handle)) => Some(handle),
@@ -57,7 +59,7 @@ impl TopicRegistry {
         };
         if let Some(handle) = served {
             if !handle.is_closed() {
-                deleting.found = Found::Served(handle);
+                deleting.found = TopicToDelete::Served(handle);
                 return Ok(deleting);
             }
             handle.closed().await;
@@ -68,15 +70,16 @@ impl TopicRegistry {
         self.check_owned(topic).await?;
         let _permit = self.loads.acquire().await;
         match self.loader.load_if(topic.clone(), Purpose::Read, Conditions::EXISTING).await {
-            Ok(handle) => deleting.found = Found::Private(handle),
+            Ok(handle) => deleting.found = TopicToDelete::Private(handle),
             Err(TopicError::NotFound) => {}
             Err(error) => return Err(error.into()),
         }
         Ok(deleting)
     }
 
-    /// Also returns the topic's slot as it was at that moment.
-    async fn hold_back_loads<'a>(&'a self, topic: &'a TopicName) -> (Deleting<'a>, Option<Slot>) {
+    /// Waits for other deletions of the topic and then blocks new loads. Also returns the topic's slot at
+    /// that moment.
+    async fn hold_back_loads<'a>(&'a self, topic: &'a TopicName) -> (DeletionGuard<'a>, Option<Slot>) {
         loop {
             let other = {
                 let mut slots = self.slots();
@@ -85,7 +88,8 @@ impl TopicRegistry {
                     None => {
                         let ended = Signal::new();
                         slots.deleted.insert(topic.clone(), ended.clone());
-                        let deleting = Deleting { registry: self, topic, ended, found: Found::Nothing };
+                        let deleting =
+                            DeletionGuard { registry: self, topic, ended, found: TopicToDelete::Nothing };
                         return (deleting, slots.topics.get(topic).cloned());
                     }
                 }
@@ -95,14 +99,15 @@ impl TopicRegistry {
     }
 }
 
-impl Deleting<'_> {
-    /// Deletes the log and the subscriptions if the topic agrees to `reason`. `mark` is written first. The result is `NotFound`
-    /// if there is no such topic.
+impl DeletionGuard<'_> {
+    /// Deletes the log and the subscriptions if the topic's state allows it for `reason`. `mark` is written
+    /// first. Fails with `NotFound` if the topic does not exist.
     pub(crate) async fn delete(&mut self, reason: CloseReason, mark: Option<Op>) -> Result<(), LoadError> {
-        let (Found::Served(handle) | Found::Private(handle)) = &self.found else {
+        let (TopicToDelete::Served(handle) | TopicToDelete::Private(handle)) = &self.found else {
             return Err(LoadError::NotFound(self.topic.clone()));
         };
-        // A broker that slept past its lease would delete what the next owner has.
+        // Ownership is checked again, because a broker that was paused past its lease would delete the next
+        // owner's data.
         self.registry.check_owned(self.topic).await?;
         if let Err(error) = handle.close_marking(reason, mark).await {
             self.cancel().await;
@@ -113,8 +118,8 @@ impl Deleting<'_> {
         Ok(())
     }
 
-    /// Does the same if the topic is inactive, and returns whether it was. `before` is how long it had been unused when it
-    /// was loaded.
+    /// Deletes the topic if it is inactive, and returns whether it did. `before` is how long the topic had
+    /// been unused when it was loaded.
     pub(crate) async fn delete_if_inactive(
         &mut self,
         before: Duration,
@@ -127,16 +132,16 @@ impl Deleting<'_> {
         }
     }
 
-    /// Leaves the topic as it is. A topic that was loaded for the deletion is closed.
+    /// Abandons the deletion, and closes the topic if it was loaded only for the deletion.
     pub(crate) async fn cancel(&mut self) {
-        if let Found::Private(handle) = std::mem::replace(&mut self.found, Found::Nothing) {
+        if let TopicToDelete::Private(handle) = std::mem::replace(&mut self.found, TopicToDelete::Nothing) {
             // After a failed close, the next load recovers the topic.
             let _ = handle.close(CloseReason::Unload).await;
         }
     }
 }
 
-impl Drop for Deleting<'_> {
+impl Drop for DeletionGuard<'_> {
     fn drop(&mut self) {
         self.registry.slots().deleted.remove(self.topic);
         self.ended.give();

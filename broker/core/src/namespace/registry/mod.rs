@@ -1,4 +1,4 @@
-//! The topics in memory: each is loaded on first use, and closed here.
+//! Tracks the loaded topics. The registry loads each topic on first use, and closes it on unload or shutdown.
 
 mod admission;
 mod deleting;
@@ -25,21 +25,22 @@ use super::marks::Target;
 use super::ownership::Ownership;
 use super::store::NamespaceStore;
 
-/// Attempts to load a topic while the records that it depends on keep changing.
+/// Maximum number of attempts to load a topic while the records that it depends on keep changing.
 const LOAD_ATTEMPTS: usize = 8;
 
-/// Topics that are opened at a time: enough to hide the latency of metadata and bookies, few enough that a broker that takes
-/// over thousands of topics leaves both to the topics that are open already.
-const LOADS_AT_A_TIME: usize = 64;
+/// Maximum number of concurrent topic loads. It is high enough to hide the latency of the metadata store and
+/// bookies, and low enough that taking over thousands of topics does not starve the loaded ones.
+const CONCURRENT_LOADS_MAX: usize = 64;
 
-/// What first use may create, unless a namespace's policies say otherwise.
+/// The broker's defaults for topic auto-creation, which a namespace's policies can override.
 #[derive(Clone, Copy, Debug)]
 pub struct AutoCreate {
     pub topics: bool,
     pub partitions_max: u32,
 }
 
-/// A topic is here at most once, and a new load begins only when the last task of that topic has ended.
+/// The registry of loaded topics. A topic is loaded at most once, and a new load starts only after the
+/// topic's previous task has ended.
 pub struct TopicRegistry {
     store: NamespaceStore,
     loader: Arc<dyn LoadTopic>,
@@ -51,14 +52,16 @@ pub struct TopicRegistry {
 
 #[derive(Default)]
 struct Slots {
-    /// No load begins any more.
+    /// Whether the registry is shutting down and rejects new loads.
     closed: bool,
     topics: HashMap<TopicName, Slot>,
-    /// Those of the loaded topics that are segments, and those that have closed since the last [`TopicRegistry::busy_segments`].
+    /// The loaded segments of scalable topics. Closed segments stay in the list until the next call of
+    /// [`TopicRegistry::busy_segments`].
     segments: Vec<Handle>,
-    /// See [`TopicRegistry::take_departed`].
+    /// The topics that were unloaded since the last call of [`TopicRegistry::take_departed`].
     departed: HashSet<TopicName>,
-    /// Topics that are being deleted, with their policies and schemas; the signal is given at the end.
+    /// The topics that are being deleted, including their policies and schemas. Each signal fires when its
+    /// deletion ends.
     deleted: HashMap<TopicName, Signal>,
 }
 
@@ -67,7 +70,7 @@ type Loading = Shared<BoxFuture<'static, Result<Handle, TopicError>>>;
 #[derive(Clone)]
 enum Slot {
     Loading(Loading),
-    /// Its task may have ended by itself since.
+    /// A loaded topic. Its task may have ended since, for example after a failure.
     Loaded(Handle),
 }
 
@@ -78,17 +81,19 @@ impl TopicRegistry {
         auto_create: AutoCreate,
         ownership: Arc<dyn Ownership>,
     ) -> Arc<Self> {
-        let (loads, slots) = (Semaphore::new(LOADS_AT_A_TIME), Mutex::default());
+        let (loads, slots) = (Semaphore::new(CONCURRENT_LOADS_MAX), Mutex::default());
         Arc::new(TopicRegistry { store, loader, auto_create, ownership, loads, slots })
     }
 
-    /// The topic's handle; loads it if it is not in memory, and creates it first if `create` and the namespace's
-    /// policies allow. Concurrent calls share one load. Cancel-safe: a load that began goes on.
+    /// Returns the topic's handle, and loads the topic if necessary. A missing topic is created if `create`
+    /// is true and the namespace's policies allow it. Concurrent calls share one load. Cancel-safe: a load
+    /// that has started continues.
     pub async fn get_or_load(self: &Arc<Self>, topic: &TopicName, create: bool) -> Result<Handle, LoadError> {
         self.get_or_load_for(topic, create, Purpose::Read).await
     }
 
-    /// [`Self::get_or_load`] for a use that is known. The first caller checks whether the topic may be loaded; others share the load.
+    /// Works like [`Self::get_or_load`], and passes the purpose of the load to the topic. The first caller
+    /// checks whether the topic may be loaded, and concurrent callers share its load.
     pub async fn get_or_load_for(
         self: &Arc<Self>,
         topic: &TopicName,
@@ -101,7 +106,8 @@ impl TopicRegistry {
         self.load_admitted(topic, purpose, if create { Intent::UseOrCreate } else { Intent::Use }).await
     }
 
-    /// The topic by which this broker tests itself. Its namespace has no record, so none is checked.
+    /// Returns this broker's heartbeat topic, and loads it if necessary. Its namespace has no record, so no
+    /// policies are checked.
     pub async fn heartbeat(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
         match self.get(topic) {
             Some(handle) => Ok(handle),
@@ -109,7 +115,7 @@ impl TopicRegistry {
         }
     }
 
-    /// For a scalable topic's controller, which knows that the segment is to be there: creates it if it is not.
+    /// Loads a segment for its topic's controller, and creates the segment if it does not exist.
     pub(crate) async fn load_segment(
         self: &Arc<Self>,
         segment: &TopicName,
@@ -122,7 +128,7 @@ impl TopicRegistry {
         }
     }
 
-    /// The same; `None` if it is not there.
+    /// Loads a segment for its topic's controller. Returns `None` if the segment does not exist.
     pub(crate) async fn load_stored(
         self: &Arc<Self>,
         segment: &TopicName,
@@ -136,19 +142,21 @@ impl TopicRegistry {
         }
     }
 
-    /// The active segments in memory in which something has happened lately. Wakes none, and looks at no other topic.
+    /// Returns the loaded, unsealed segments that had recent activity. Does not wake their tasks or scan
+    /// other topics.
     pub(crate) fn busy_segments(&self, now: Duration) -> Vec<Handle> {
         let segments = &mut self.slots().segments;
         segments.retain(|segment| !segment.is_closed() && !segment.is_terminated());
         segments.iter().filter(|segment| segment.last_gauges(now).1).cloned().collect()
     }
 
-    /// Creates a plain topic, or a partition, whatever the policies say of first use; `Exists` if it is there.
+    /// Creates a non-partitioned topic or a partition, regardless of the auto-creation policy. Fails with
+    /// `Exists` if it already exists.
     pub async fn create(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
         self.load_admitted(topic, Purpose::Read, Intent::Create).await
     }
 
-    /// The topic's handle if it is in memory.
+    /// Returns the topic's handle if the topic is loaded.
     pub fn get(&self, topic: &TopicName) -> Option<Handle> {
         match self.slots().topics.get(topic) {
             Some(Slot::Loaded(handle)) if !handle.is_closed() => Some(handle.clone()),
@@ -156,7 +164,7 @@ impl TopicRegistry {
         }
     }
 
-    /// Every topic in memory, in no order.
+    /// Returns all loaded topics, in no particular order.
     pub fn loaded(&self) -> Vec<Handle> {
         let slots = self.slots();
         let live = slots.topics.values().filter_map(|slot| match slot {
@@ -166,7 +174,8 @@ impl TopicRegistry {
         live.collect()
     }
 
-    /// The same without a list. Loads wait meanwhile.
+    /// Calls `visit` for each loaded topic, without allocating a list. The registry is locked, so loads wait
+    /// in the meantime.
     pub(crate) fn each_loaded(&self, mut visit: impl FnMut(&TopicName, &Handle)) {
         for (topic, slot) in &self.slots().topics {
             if let Slot::Loaded(handle) = slot {
@@ -175,17 +184,20 @@ impl TopicRegistry {
         }
     }
 
-    /// The topics that have left memory since the last call. Those that ended by themselves count after [`Self::sweep`].
+    /// Returns and clears the set of topics that were unloaded since the last call. Topics whose task ended
+    /// by itself are included only after [`Self::sweep`].
     pub(crate) fn take_departed(&self) -> HashSet<TopicName> {
         std::mem::take(&mut self.slots().departed)
     }
 
-    /// The caller of [`Self::take_departed`] has unloaded this one itself.
+    /// Excludes a topic from the next [`Self::take_departed`], because that function's caller unloaded the
+    /// topic itself.
     pub(crate) fn ignore_departure(&self, topic: &TopicName) {
         self.slots().departed.remove(topic);
     }
 
-    /// Finds the topics that have ended by themselves. Goes through all that are in memory.
+    /// Removes the topics whose tasks have ended by themselves, and records them as departed. Scans all
+    /// loaded topics.
     pub(crate) fn sweep(&self) {
         let Slots { topics, departed, .. } = &mut *self.slots();
         let has_ended = |handle: &Handle| handle.is_closed() && handle.closed().now_or_never().is_some();
@@ -193,7 +205,7 @@ impl TopicRegistry {
         departed.extend(ended.map(|(topic, _)| topic));
     }
 
-    /// The topics of a namespace that are in memory.
+    /// Returns the loaded topics of a namespace.
     pub fn loaded_of(&self, namespace: &NamespaceName) -> Vec<TopicName> {
         let names = self.loaded().into_iter().filter_map(|handle| handle.name().parse::<TopicName>().ok());
         names.filter(|topic| topic.namespace() == namespace).collect()
@@ -209,7 +221,7 @@ impl TopicRegistry {
         open.map(|(topic, _)| topic).filter(|topic| topic.namespace() == namespace).cloned().collect()
     }
 
-    /// Closes the topic's task; its clients come back and load it anew. A topic not in memory is fine.
+    /// Unloads a topic. Its clients reconnect, which loads it again. Succeeds if the topic is not loaded.
     pub async fn unload(&self, topic: &TopicName) -> Result<(), LoadError> {
         let Some(handle) = self.settled(topic).await else { return Ok(()) };
         handle.close(CloseReason::Unload).await?;
@@ -217,7 +229,8 @@ impl TopicRegistry {
         Ok(())
     }
 
-    /// Closes the topic's task unless it is in use; false if it is. A topic not in memory is fine.
+    /// Unloads a topic unless it is in use. Returns false if it is in use, and true if it was unloaded or was
+    /// not loaded.
     pub async fn unload_unused(&self, topic: &TopicName) -> Result<bool, LoadError> {
         let Some(handle) = self.settled(topic).await else { return Ok(true) };
         match handle.close(CloseReason::Unused).await {
@@ -228,9 +241,9 @@ impl TopicRegistry {
         Ok(true)
     }
 
-    /// Closes every topic of a bundle that this broker gives up, all at the same time, and gives their clients, which have
-    /// not been told where to go yet. The bundle must not be owned any more: then no load begins, and those under way are closed when
-    /// they end.
+    /// Concurrently closes every topic of a bundle that this broker is releasing, and returns their clients,
+    /// which have not been redirected yet. The bundle must already be marked as not owned, so that no new
+    /// load starts. Loads in progress are closed when they finish.
     pub async fn close_bundle(
         &self,
         namespace: &NamespaceName,
@@ -246,8 +259,8 @@ impl TopicRegistry {
         closed.into_iter().flatten().collect()
     }
 
-    /// Loads topics ahead of their clients; for those of which it says so, a ledger to write to is opened too. What cannot be
-    /// loaded is left to its clients' first requests.
+    /// Preloads topics before their clients arrive. For topics whose flag is true, also opens a ledger for
+    /// writing. A topic that fails to load is retried on its first client request.
     pub async fn load_ahead(self: &Arc<Self>, topics: impl IntoIterator<Item = (TopicName, bool)>) {
         let load = |(topic, writable): (TopicName, bool)| async move {
             let purpose = if writable { Purpose::Publish } else { Purpose::Read };
@@ -257,13 +270,13 @@ impl TopicRegistry {
             }
             .await;
             if let Err(error) = loaded {
-                tracing::debug!(%topic, %error, "load a topic ahead of its clients");
+                tracing::debug!(%topic, %error, "could not preload the topic; it is loaded on its first client request");
             }
         };
-        stream::iter(topics).for_each_concurrent(LOADS_AT_A_TIME, load).await;
+        stream::iter(topics).for_each_concurrent(CONCURRENT_LOADS_MAX, load).await;
     }
 
-    /// The hashes of a bundle's topics in memory.
+    /// Returns the bundle hashes of the loaded topics in a bundle.
     pub fn hashes(&self, namespace: &NamespaceName, range: BundleRange) -> Vec<u32> {
         self.of_bundle(namespace, range).iter().map(TopicName::bundle_hash).collect()
     }
@@ -275,8 +288,8 @@ impl TopicRegistry {
         slots.topics.keys().filter(of_bundle).cloned().collect()
     }
 
-    /// Closes every topic, all at the same time, and lets no new one in. Failures are logged: a topic that could not
-    /// be closed is recovered at its next load.
+    /// Closes all topics concurrently and rejects further loads. Failures are only logged, because a topic
+    /// that was not closed cleanly is recovered at its next load.
     pub async fn shutdown(&self) {
         let topics = {
             let mut slots = self.slots();
@@ -298,7 +311,8 @@ impl TopicRegistry {
         join_all(topics.into_iter().map(close)).await;
     }
 
-    /// A request for a topic that is just being handed over waits until it is, so that the next lookup finds its new owner.
+    /// Fails with `NotServed` if this broker does not own the topic. During a handover, first waits for it to
+    /// finish, so that the client's next lookup finds the new owner.
     async fn check_owned(&self, topic: &TopicName) -> Result<(), LoadError> {
         if self.ownership.is_owned(topic) {
             return Ok(());
@@ -307,7 +321,8 @@ impl TopicRegistry {
         Err(LoadError::NotServed(topic.clone()))
     }
 
-    /// Checks whether the topic may be loaded, then loads it on the condition that what was checked still holds.
+    /// Checks whether the topic may be loaded, and then loads it on condition that the checked records have
+    /// not changed.
     #[magnetar_common::boxed]
     async fn load_admitted<'a>(
         self: &'a Arc<Self>,
@@ -328,7 +343,8 @@ impl TopicRegistry {
                 Err(TopicError::NotFound) => {}
                 loaded => return Ok(loaded?),
             }
-            // A deletion in this process ends soon. One that was interrupted may take seconds.
+            // A deletion in this process ends soon, so the load is retried. An interrupted deletion may take
+            // seconds, so the load fails.
             let target = Target::Topic(topic.clone());
             if self.store.mark_of(&target).await?.is_some() && self.deletion_of(topic).is_none() {
                 return Err(match intent {
@@ -340,7 +356,8 @@ impl TopicRegistry {
         Err(StoreError::Contended(format!("topic {topic}")).into())
     }
 
-    /// Waits for a close or a deletion that is under way here. Until then the records do not show whether the topic stays.
+    /// Waits for any close or deletion of the topic that is in progress on this broker. Until it ends, the
+    /// records do not show whether the topic will still exist.
     async fn wait_until_closed(&self, topic: &TopicName) {
         if let Some(closing) = self.closing(topic) {
             closing.closed().await;
@@ -378,7 +395,8 @@ impl TopicRegistry {
         if slots.closed {
             return Err(LoadError::ShuttingDown);
         }
-        // Under the same lock as the list of topics to close: no load slips in behind a hand-over.
+        // Ownership is checked under the lock that a handover takes to list its topics, so no load can start
+        // unnoticed after that.
         if !self.ownership.is_owned(topic) {
             return Err(LoadError::NotServed(topic.clone()));
         }
@@ -393,17 +411,18 @@ impl TopicRegistry {
             _ => None,
         };
         if previous.is_some() {
-            // The new load may fail.
+            // The previous instance is recorded as departed now, because the new load may fail.
             slots.departed.insert(topic.clone());
         }
-        // Read under the lock: a deletion that begins later waits for this load, so this load must not wait for it.
+        // The deletion is read under the lock. A deletion that starts later waits for this load, so this load
+        // must not wait for it.
         let deletion = slots.deleted.get(topic).cloned();
         let loading = self.start_load(topic.clone(), purpose, conditions, previous, deletion);
         slots.topics.insert(topic.clone(), Slot::Loading(loading.clone()));
         Ok(loading)
     }
 
-    /// The load runs in a task of its own, so that no caller's cancellation leaves a topic half open.
+    /// Starts a load in its own task, so that a cancelled caller cannot leave the topic half open.
     fn start_load(
         self: &Arc<Self>,
         topic: TopicName,
@@ -443,7 +462,7 @@ impl TopicRegistry {
     fn settle(&self, topic: &TopicName, result: &Result<Handle, TopicError>) {
         let mut slots = self.slots();
         if slots.closed {
-            // The shutdown holds the load and closes what comes of it.
+            // The shutdown holds this load's future and closes the resulting topic.
             return;
         }
         match result {
@@ -452,14 +471,15 @@ impl TopicRegistry {
                 slots.segments.extend((topic.form() == Form::Segment).then(|| handle.clone()));
             }
             Err(error) => {
-                // The loader has logged it: without bookies or etcd it is the same for all topics.
-                tracing::debug!(%topic, %error, "topic was not loaded; its clients will try again");
+                // The loader has already logged the error with rate limiting, because an outage of bookies or
+                // etcd affects all topics.
+                tracing::debug!(%topic, %error, "could not load the topic; its clients will retry");
                 slots.topics.remove(topic);
             }
         }
     }
 
-    /// The topic's handle, after a load that is under way has ended.
+    /// Returns the topic's handle if it is loaded, after waiting for a load in progress.
     async fn settled(&self, topic: &TopicName) -> Option<Handle> {
         let slot = self.slots().topics.get(topic).cloned();
         match slot? {

@@ -1,4 +1,5 @@
-//! Stores and the registry over the in-memory metadata store.
+//! Tests the namespace store, the schema registry and the topic registry against the in-memory metadata
+//! store.
 
 mod registry;
 mod schemas;

@@ -1,4 +1,4 @@
-//! Loading topics: once at a time, and only those that may exist.
+//! Tests that concurrent callers share one topic load, and that only permitted topics are loaded.
 
 use std::any::Any;
 use std::sync::Mutex;
@@ -10,13 +10,13 @@ use magnetar_common::shutdown::Signal;
 
 use super::*;
 
-/// Opens topics that do nothing, once the test lets it.
+/// A loader of topics without a task. Each load waits until the test signals `go`.
 #[derive(Default)]
 struct Loader {
     go: Signal,
-    /// The tasks' ends of the topics opened; dropping one is that topic's end.
+    /// The task-side mailboxes of the loaded topics. Dropping one closes its topic.
     tasks: Arc<Mutex<Vec<Box<dyn Any + Send>>>>,
-    /// What each was to be opened for.
+    /// The purpose of each load.
     purposes: Arc<Mutex<Vec<Purpose>>>,
     fails: bool,
 }
@@ -81,11 +81,11 @@ async fn topics_loaded_ahead_are_waited_for_and_those_published_to_are_opened_fo
         }
         let waiting = registry.get_or_load(&read, false);
         tokio::pin!(waiting);
-        assert!((&mut waiting).now_or_never().is_none(), "it is being loaded");
+        assert!((&mut waiting).now_or_never().is_none(), "the topic is still loading");
         loader.go.give();
-        let loaded = waiting.await.expect("whoever began to load it had found that it exists");
+        let loaded = waiting.await.expect("the caller shares the preload, which needs no existence check");
         assert!(loaded.same_topic(&registry.get(&read).expect("loaded")));
-        // Nobody is there to open the ledger.
+        // The mailboxes are dropped, because no task would answer the request to open a ledger.
         loader.tasks.lock().expect("no panic").clear();
     };
     tokio::join!(ahead, request);
@@ -100,7 +100,7 @@ async fn a_cancelled_caller_does_not_stop_the_load() {
     let name = topic("t");
     tokio::select! {
         biased;
-        _ = registry.get_or_load(&name, true) => panic!("the loader was not let go"),
+        _ = registry.get_or_load(&name, true) => panic!("the load finished before the test released the loader"),
         () = async { while loads(&loader) == 0 { tokio::task::yield_now().await } } => {}
     }
     loader.go.give();
@@ -120,7 +120,7 @@ async fn a_topic_whose_task_ended_is_loaded_anew() {
 }
 
 #[tokio::test]
-async fn a_failed_load_is_tried_again_by_the_next_caller() {
+async fn a_failed_load_is_retried_by_the_next_caller() {
     let (registry, loader, _) = registry(Loader { fails: true, ..Loader::default() }).await;
     loader.go.give();
     for tried in 1..3 {
@@ -131,7 +131,7 @@ async fn a_failed_load_is_tried_again_by_the_next_caller() {
 }
 
 #[tokio::test]
-async fn only_what_may_exist_is_loaded() {
+async fn only_existing_or_auto_creatable_topics_are_loaded() {
     let (registry, loader, store) = registry(Loader::default()).await;
     loader.go.give();
     let record = PartitionedTopicMetadata { partitions: 2, ..Default::default() };

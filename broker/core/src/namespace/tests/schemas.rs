@@ -1,4 +1,4 @@
-//! The cost of schema requests, and the index that bounds it.
+//! Tests that the schema index bounds the number of records that a request reads.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,18 +11,18 @@ use magnetar_proto::pulsar::api;
 
 use super::*;
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
 
-/// Counts the records that are read.
-struct Counting(MemoryStore, AtomicUsize);
+/// A metadata store that counts the records that are read.
+struct CountingStore(MemoryStore, AtomicUsize);
 
-impl MetadataStore for Counting {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Value>> {
+impl MetadataStore for CountingStore {
+    fn get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.0.get(key)
     }
 
-    fn children<'a>(&'a self, key: &'a str) -> Answer<'a, Vec<String>> {
+    fn children<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Vec<String>> {
         self.0.children(key)
     }
 
@@ -31,7 +31,7 @@ impl MetadataStore for Counting {
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Answer<'a, Vec<(String, Value)>> {
+    ) -> StoreFuture<'a, Vec<(String, Value)>> {
         Box::pin(async move {
             let page = self.0.scan(prefix, after, limit).await?;
             self.1.fetch_add(page.len(), Ordering::Relaxed);
@@ -39,11 +39,11 @@ impl MetadataStore for Counting {
         })
     }
 
-    fn transact(&self, ops: Vec<Op>) -> Answer<'_, Vec<Option<Version>>> {
+    fn transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
         self.0.transact(ops)
     }
 
-    fn next_sequence<'a>(&'a self, parent: &'a str) -> Answer<'a, u64> {
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> StoreFuture<'a, u64> {
         self.0.next_sequence(parent)
     }
 
@@ -51,7 +51,7 @@ impl MetadataStore for Counting {
         self.0.watch(prefix)
     }
 
-    fn grant_lease(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {
         self.0.grant_lease(ttl)
     }
 }
@@ -73,7 +73,7 @@ async fn add(registry: &SchemaRegistry, number: u64) -> u64 {
 
 #[tokio::test]
 async fn adding_a_version_reads_a_constant_number_of_records() {
-    let store = Arc::new(Counting(MemoryStore::new(), AtomicUsize::new(0)));
+    let store = Arc::new(CountingStore(MemoryStore::new(), AtomicUsize::new(0)));
     let registry = SchemaRegistry::new(store.clone(), ManualClock::new());
     for number in 0..200 {
         assert_eq!(add(&registry, number).await, number);

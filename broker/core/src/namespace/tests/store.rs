@@ -1,4 +1,4 @@
-//! The records of clusters, tenants, namespaces, partitioned topics and schemas.
+//! Tests the records of clusters, tenants, namespaces, partitioned topics and schemas.
 
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::ManualClock;
@@ -22,7 +22,8 @@ async fn the_first_start_writes_what_clients_need_and_later_ones_nothing() {
     assert_eq!(store.namespace(&namespace("public/default")).await.expect("a read"), None);
 }
 
-/// Metadata as the version before wrote it has no name: the records of the system's own tenant tell.
+/// Metadata from the previous release has no cluster name, so the name is inferred from the system tenant's
+/// records.
 #[tokio::test]
 async fn a_broker_of_another_cluster_is_refused_although_that_has_a_record_here() {
     for has_name in [true, false] {
@@ -34,11 +35,17 @@ async fn a_broker_of_another_cluster_is_refused_although_that_has_a_record_here(
         }
         for other in ["prod", "nobody"] {
             let refused = bootstrap(&metadata, other, &ClusterData::default(), 4).await;
-            let text = refused.expect_err("another cluster's").to_string();
+            let text = refused.expect_err("the metadata belongs to another cluster").to_string();
             assert!(text.contains(other) && text.contains("--cluster standalone"), "{text}");
         }
-        assert_eq!(store.clusters().await.expect("clusters"), ["prod", "standalone"], "no phantom");
-        bootstrap(&metadata, "standalone", &ClusterData::default(), 4).await.expect("its own");
+        assert_eq!(
+            store.clusters().await.expect("clusters"),
+            ["prod", "standalone"],
+            "the rejected broker created no cluster"
+        );
+        bootstrap(&metadata, "standalone", &ClusterData::default(), 4)
+            .await
+            .expect("a broker of the same cluster starts");
     }
 }
 
@@ -86,7 +93,7 @@ async fn topics_are_listed_by_their_full_names() {
         write_topic(&metadata, name).await;
     }
     write_topic(&metadata, "pulsar/system/other").await;
-    // A cursor's record lies below its topic's, and is none.
+    // A cursor's record is stored below its topic's record, and must not be listed as a topic.
     metadata
         .put("/managed-ledgers/public/default/persistent/b/sub", bytes::Bytes::new(), Expect::Any)
         .await
@@ -122,7 +129,8 @@ async fn partitions_only_grow() {
     assert_eq!((listed(Domain::Persistent).await, listed(Domain::NonPersistent).await), (vec![name], vec![]));
 }
 
-/// The Go client gives each message the version of its producer's schema, and asks for it to read the message.
+/// The Go client puts its producer's schema version in each message, and fetches that version to read the
+/// message.
 #[tokio::test]
 async fn a_schema_of_bytes_has_a_version_and_hides_no_other() {
     let (metadata, _) = new_cluster().await;
@@ -139,7 +147,7 @@ async fn a_schema_of_bytes_has_a_version_and_hides_no_other() {
     schemas
         .check_consumer(&topic("other"), &text, Strategy::Full, true)
         .await
-        .expect("the first to tell the data");
+        .expect("the first typed schema is accepted");
     assert_eq!(latest("other").await, Some(1));
 }
 
@@ -162,7 +170,7 @@ async fn the_same_schema_keeps_its_version() {
     assert_eq!((latest, &record.schema.schema_data[..]), (1, &b"two"[..]));
     assert_eq!(schemas.version(&topic("t"), 7).await.expect("a read"), None);
 
-    // Messages that are stored name version 1.
+    // Stored messages still refer to version 1.
     assert_eq!(schemas.delete(&topic("t"), false).await.expect("a delete"), 2);
     assert_eq!(schemas.latest(&topic("t")).await.expect("a read"), None);
     assert_eq!(add(b"two").await, 3);

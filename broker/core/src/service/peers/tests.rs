@@ -1,4 +1,4 @@
-//! The pool of connections, against a scripted broker in the process.
+//! Tests the connection pool against a scripted in-process broker.
 
 use std::collections::VecDeque;
 
@@ -8,18 +8,18 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::*;
 
-/// The scripted broker closes the connection instead of answering.
+/// A pseudo-status that makes the scripted broker close the connection instead of responding.
 const HANG_UP: u16 = 0;
 
-struct Scripted {
+struct ScriptedBroker {
     client: PeerClient,
     broker: Owner,
     /// The number of the connection and the method of each request that has arrived.
     seen: Arc<Mutex<Vec<String>>>,
 }
 
-impl Scripted {
-    /// Answers the requests with these statuses in turn.
+impl ScriptedBroker {
+    /// Starts a scripted broker that responds to successive requests with these statuses.
     async fn start(statuses: &[u16]) -> Self {
         let network = Arc::new(PrivateNetwork::default());
         let listener = network.bind(([127, 0, 0, 1], 0).into()).await.expect("a port");
@@ -35,12 +35,12 @@ impl Scripted {
             }
         });
         let environment = Environment { network, ..Environment::system() };
-        Scripted { client: PeerClient::new(environment, None, CredentialsFrom::Nowhere), broker, seen }
+        ScriptedBroker { client: PeerClient::new(environment, None, CredentialsFrom::Nowhere), broker, seen }
     }
 
     async fn call(&self, method: Method) -> Option<u16> {
         let status = self.client.call(&self.broker, method, "/", "").await.ok().map(|answer| answer.status);
-        // The connection's task returns it to the pool.
+        // Yielding lets the connection's task return the connection to the pool.
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }
@@ -71,7 +71,7 @@ async fn answer(
 
 #[tokio::test]
 async fn calls_share_a_connection_until_it_is_refused_as_unauthenticated() {
-    let peer = Scripted::start(&[200, 200, 401, 200]).await;
+    let peer = ScriptedBroker::start(&[200, 200, 401, 200]).await;
     for method in [Method::GET, Method::PUT, Method::GET, Method::GET] {
         assert!(peer.call(method).await.is_some());
     }
@@ -81,7 +81,7 @@ async fn calls_share_a_connection_until_it_is_refused_as_unauthenticated() {
 #[tokio::test]
 async fn a_call_that_changes_something_is_not_repeated_when_its_connection_breaks() {
     for method in [Method::PUT, Method::POST, Method::DELETE] {
-        let peer = Scripted::start(&[200, HANG_UP, 200]).await;
+        let peer = ScriptedBroker::start(&[200, HANG_UP, 200]).await;
         assert_eq!(peer.call(Method::GET).await, Some(200));
         assert_eq!(peer.call(method.clone()).await, None);
         assert_eq!(*peer.seen.lock(), ["0 GET".to_owned(), format!("0 {method}")]);
@@ -90,7 +90,7 @@ async fn a_call_that_changes_something_is_not_repeated_when_its_connection_break
 
 #[tokio::test]
 async fn a_read_is_repeated_once_when_its_connection_breaks() {
-    let peer = Scripted::start(&[HANG_UP, 200, HANG_UP, HANG_UP]).await;
+    let peer = ScriptedBroker::start(&[HANG_UP, 200, HANG_UP, HANG_UP]).await;
     assert_eq!(peer.call(Method::GET).await, Some(200));
     assert_eq!(peer.call(Method::GET).await, None);
     assert_eq!(*peer.seen.lock(), ["0 GET", "1 GET", "1 GET", "2 GET"]);
