@@ -20,7 +20,7 @@ use crate::service::partitions::ChangeError;
 
 impl Control<'_> {
     pub(super) fn plan(&self, steps: &[Step]) -> Result<Change, StoreError> {
-        self.record.layout.plan(steps).map_err(StoreError::Invalid)
+        Ok(self.record.layout.plan(steps)?)
     }
 
     pub(super) async fn change(&mut self, change: Change) -> Result<(), ChangeError> {

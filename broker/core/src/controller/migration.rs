@@ -57,7 +57,7 @@ pub(super) async fn migrate(
     }
     let partitioned = partitioned.unwrap_or_default();
     let layout = Layout::of_regular(partitioned.partitions, now_ms);
-    let change = layout.migration().map_err(StoreError::Invalid)?;
+    let change = layout.migration().map_err(StoreError::from)?;
     store.check_room(topic.namespace(), change.children.len() as u32).await?;
     // Unused partitions are created now, because they cannot be auto-created once the partitioned topic's
     // record is gone.

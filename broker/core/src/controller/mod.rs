@@ -52,7 +52,7 @@ pub async fn create(
     properties: Properties,
 ) -> Result<(), LoadError> {
     let now_ms = service.clock.unix_ms();
-    let layout = Layout::new(segments, now_ms).map_err(StoreError::Invalid)?;
+    let layout = Layout::new(segments, now_ms).map_err(StoreError::from)?;
     service.store.check_topic_limit_for(topic, segments).await?;
     Ok(service.store.create_scalable(topic, &Record::new(layout, properties, now_ms)).await?)
 }

@@ -28,7 +28,7 @@ impl Control<'_> {
             .into());
         }
         self.record.subscriptions.insert(name.clone(), properties.clone());
-        self.record.check_size().map_err(StoreError::Invalid)?;
+        self.record.check_size().map_err(StoreError::from)?;
         let subscriptions = Subscriptions::from([(name, properties)]);
         self.order_all::<()>(Order::Open { subscriptions, start, writable: false }).await?;
         Ok(self.write().await?)

@@ -5,6 +5,8 @@ use magnetar_broker_topic::TopicError;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::{InvalidName, NamespaceName, TopicName};
 
+use crate::scalable::{LayoutError, RecordTooLarge};
+
 /// The reason why a metadata record could not be read or changed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
@@ -40,6 +42,18 @@ pub enum StoreError {
 impl From<MetadataError> for StoreError {
     fn from(error: MetadataError) -> Self {
         StoreError::Metadata(error.to_string())
+    }
+}
+
+impl From<LayoutError> for StoreError {
+    fn from(error: LayoutError) -> Self {
+        StoreError::Invalid(error.to_string())
+    }
+}
+
+impl From<RecordTooLarge> for StoreError {
+    fn from(error: RecordTooLarge) -> Self {
+        StoreError::Invalid(error.to_string())
     }
 }
 

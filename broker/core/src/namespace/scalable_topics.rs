@@ -21,7 +21,7 @@ fn describe(topic: &TopicName) -> String {
 }
 
 fn decoded(key: String, value: &Value) -> Result<Record, StoreError> {
-    Record::decode(&value.bytes).map_err(|reason| StoreError::Corrupt { key, reason })
+    Record::decode(&value.bytes).map_err(|error| StoreError::Corrupt { key, reason: error.to_string() })
 }
 
 /// Returns the scalable topic whose record has this metadata key.
@@ -101,7 +101,7 @@ impl NamespaceStore {
     /// Creates a scalable topic's record. For a migration, the same transaction deletes the partitioned
     /// topic's record.
     pub(crate) async fn create_scalable(&self, topic: &TopicName, record: &Record) -> Result<(), StoreError> {
-        record.check_size().map_err(StoreError::Invalid)?;
+        record.check_size()?;
         let (namespace, regular, metadata) = (topic.namespace(), topic.whole(), &self.records.metadata);
         let (key, parent) = (layout::scalable_topic(topic), layout::namespace(namespace));
         let Some(of_namespace) = metadata.get(&parent).await? else {

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
+use super::error::{CorruptLayout, LayoutError};
+
 /// Number of distinct key hashes. Keys have 16-bit hashes.
 const HASHES: u64 = 1 << 16;
 
@@ -16,8 +18,11 @@ const HASHES: u64 = 1 << 16;
 /// size limit, and bounds a queue consumer, which subscribes to every segment.
 pub(crate) const SEGMENTS_MAX: usize = 2_048;
 
+/// Maximum number of segments of a new topic, and of partitions of a topic that is migrated.
+pub(super) const INITIAL_SEGMENTS_MAX: usize = SEGMENTS_MAX / 2;
+
 /// Maximum number of buckets in a segment. A producer fills a separate batch for each bucket.
-const BUCKETS_MAX: u16 = 1_024;
+pub(super) const BUCKETS_MAX: u16 = 1_024;
 
 /// Maximum number of active segments that a migration creates. Each of them has all partitions as parents.
 const MIGRATED_SEGMENTS_MAX: u32 = 64;
@@ -131,12 +136,9 @@ fn equal_segments(count: u32, id: u64, parents: &[u64], created: Stamp) -> Vec<S
 
 impl Layout {
     /// Creates the layout of a new scalable topic with this many segments.
-    pub(crate) fn new(segments: u32, now_ms: u64) -> Result<Self, String> {
-        if !(1..=SEGMENTS_MAX / 2).contains(&(segments as usize)) {
-            return Err(format!(
-                "a scalable topic must be created with 1 to {} segments, not {segments}",
-                SEGMENTS_MAX / 2
-            ));
+    pub(crate) fn new(segments: u32, now_ms: u64) -> Result<Self, LayoutError> {
+        if !(1..=INITIAL_SEGMENTS_MAX).contains(&(segments as usize)) {
+            return Err(LayoutError::InvalidSegmentCount(segments));
         }
         let all = equal_segments(segments, 0, &[], Stamp { epoch: 0, ms: now_ms });
         Ok(Layout { epoch: 0, next_id: segments.into(), partitions: None, segments: all })
@@ -191,12 +193,12 @@ impl Layout {
     }
 
     /// Validates the steps and returns the change that performs them, without modifying the layout.
-    pub fn plan(&self, steps: &[Step]) -> Result<Change, String> {
+    pub fn plan(&self, steps: &[Step]) -> Result<Change, LayoutError> {
         let (mut children, mut parents) = (Vec::new(), BTreeSet::new());
         let mut take = |id: u64| match self.get(id) {
             Some(segment) if segment.is_active() && parents.insert(id) => Ok(segment),
-            Some(_) => Err(format!("segment {id} is sealed; choose an active segment")),
-            None => Err(format!("there is no segment {id}; choose an active segment")),
+            Some(_) => Err(LayoutError::Sealed(id)),
+            None => Err(LayoutError::UnknownSegment(id)),
         };
         for step in steps {
             match *step {
@@ -205,7 +207,7 @@ impl Layout {
                 Step::Rebucket(id, buckets @ 1..=BUCKETS_MAX) => {
                     children.push(Segment { buckets, parents: vec![id], ..take(id)?.clone() });
                 }
-                Step::Rebucket(..) => return Err(format!("a segment must have 1 to {BUCKETS_MAX} buckets")),
+                Step::Rebucket(..) => return Err(LayoutError::InvalidBucketCount),
             }
         }
         (self.next_id..).zip(&mut children).for_each(|(id, child)| child.id = id);
@@ -214,24 +216,20 @@ impl Layout {
 
     /// Returns the change that migrates a regular topic to a scalable one. Any partition may hold any key, so
     /// every partition is a parent of every new segment.
-    pub(crate) fn migration(&self) -> Result<Change, String> {
+    pub(crate) fn migration(&self) -> Result<Change, LayoutError> {
         let parents: Vec<u64> = self.segments.iter().map(|segment| segment.id).collect();
-        if parents.len() > SEGMENTS_MAX / 2 {
-            return Err(format!("a topic with more than {} partitions cannot be migrated", SEGMENTS_MAX / 2));
+        if parents.len() > INITIAL_SEGMENTS_MAX {
+            return Err(LayoutError::TooManyPartitions);
         }
         let count = (parents.len() as u32).min(MIGRATED_SEGMENTS_MAX);
         Ok(Change { children: equal_segments(count, self.next_id, &parents, Stamp::default()) })
     }
 
-    fn check_segment_limit(&self, change: Change) -> Result<Change, String> {
+    fn check_segment_limit(&self, change: Change) -> Result<Change, LayoutError> {
         if self.segments.len() + change.children.len() <= SEGMENTS_MAX {
             return Ok(change);
         }
-        Err(format!(
-            "the topic has {} of at most {SEGMENTS_MAX} segments; sealed segments are removed once they \
-             are consumed and past the topic's retention",
-            self.segments.len()
-        ))
+        Err(LayoutError::TooManySegments { segments: self.segments.len() })
     }
 
     /// Reserves the ids of a change's children, so that they are never reused even if the change fails.
@@ -271,7 +269,7 @@ impl Layout {
     }
 
     /// Checks the layout's invariants, for example after it was read from a record.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), CorruptLayout> {
         let is_sound = |segment: &Segment| {
             segment.first <= segment.last
                 && segment.buckets > 0
@@ -279,20 +277,20 @@ impl Layout {
                 && segment.parents.iter().all(|parent| *parent < segment.id)
         };
         if !self.segments.iter().all(is_sound) || !self.segments.is_sorted_by(|a, b| a.id < b.id) {
-            return Err("the layout's segments are invalid or out of order".into());
+            return Err(CorruptLayout::InvalidSegments);
         }
         let active = self.active();
         let ends = active.first().zip(active.last()).map(|(low, high)| (low.first, high.last));
         match ends == Some((0, u16::MAX)) && active.is_sorted_by(|a, b| a.precedes(b)) {
             true => Ok(()),
-            false => Err("the layout's active segments do not cover each key exactly once".into()),
+            false => Err(CorruptLayout::InvalidCoverage),
         }
     }
 }
 
-fn halves(parent: &Segment) -> Result<[Segment; 2], String> {
+fn halves(parent: &Segment) -> Result<[Segment; 2], LayoutError> {
     if parent.width() == 1 {
-        return Err(format!("segment {} covers only one key hash and cannot be split", parent.id));
+        return Err(LayoutError::TooNarrow(parent.id));
     }
     let middle = parent.first + (parent.last - parent.first) / 2;
     let child = Segment { buckets: parent.buckets.div_ceil(2), parents: vec![parent.id], ..parent.clone() };
@@ -301,13 +299,10 @@ fn halves(parent: &Segment) -> Result<[Segment; 2], String> {
 
 /// Returns the segment that results from merging two adjacent segments. Bucket counts are added only if a
 /// parent has more than one bucket, because a merge is meant to make batches larger.
-fn union(one: &Segment, other: &Segment) -> Result<Segment, String> {
+fn union(one: &Segment, other: &Segment) -> Result<Segment, LayoutError> {
     let (low, high) = if one.first < other.first { (one, other) } else { (other, one) };
     if !low.precedes(high) {
-        return Err(format!(
-            "segments {} and {} are not adjacent; only adjacent segments can be merged",
-            one.id, other.id
-        ));
+        return Err(LayoutError::NotAdjacent(one.id, other.id));
     }
     let buckets = match (low.buckets, high.buckets) {
         (1, 1) => 1,

@@ -3,6 +3,7 @@
 //!
 //! The `controller` module drives them. This module must never access a store, a clock or another broker.
 
+mod error;
 mod group;
 mod layout;
 mod record;
@@ -10,6 +11,8 @@ mod scaler;
 #[cfg(test)]
 mod tests;
 
+pub use error::LayoutError;
+pub(crate) use error::RecordTooLarge;
 pub use group::{Assignment, Reading};
 pub(crate) use group::{Group, Progress};
 pub(crate) use layout::Change;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::error::{DecodeError, RecordTooLarge};
 use super::layout::{Change, Layout};
 
 /// The record's format version. A release that changes the meaning of a field increments it, and older
@@ -12,7 +13,7 @@ use super::layout::{Change, Layout};
 const FORMAT: u32 = 1;
 
 /// Maximum combined size of a topic's properties and subscriptions in its record.
-const TEXT_BYTES_MAX: usize = 256 << 10;
+pub(super) const TEXT_BYTES_MAX: usize = 256 << 10;
 
 pub type Properties = BTreeMap<String, String>;
 
@@ -60,32 +61,24 @@ impl Record {
         }
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         #[derive(Deserialize)]
         struct Head {
             format: u32,
         }
-        let Head { format } = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        let Head { format } = serde_json::from_slice(bytes)?;
         if format != FORMAT {
-            return Err(format!(
-                "the record has format version {format}; serve the topic with the newer release that wrote \
-                 it"
-            ));
+            return Err(DecodeError::UnsupportedFormat(format));
         }
-        let record: Record = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        record.layout.check().map(|()| record)
+        let record: Record = serde_json::from_slice(bytes)?;
+        record.layout.check()?;
+        Ok(record)
     }
 
     /// Checks that the topic's properties and subscriptions fit within `TEXT_BYTES_MAX`.
-    pub(crate) fn check_size(&self) -> Result<(), String> {
+    pub(crate) fn check_size(&self) -> Result<(), RecordTooLarge> {
         let text = serde_json::to_vec(&(&self.subscriptions, &self.properties)).unwrap_or_default();
-        match text.len() <= TEXT_BYTES_MAX {
-            true => Ok(()),
-            false => Err(format!(
-                "a scalable topic's properties and subscription names may take at most {} KiB; delete some",
-                TEXT_BYTES_MAX >> 10
-            )),
-        }
+        if text.len() <= TEXT_BYTES_MAX { Ok(()) } else { Err(RecordTooLarge) }
     }
 
     /// Returns whether the topic has a single segment and no operation in progress, so that its controller

@@ -56,15 +56,15 @@ fn an_invalid_step_is_rejected_with_the_reason() {
         (Step::Rebucket(1, 0), "1 to 1024 buckets"),
     ];
     for (step, reason) in cases {
-        assert!(three.plan(&[step]).unwrap_err().contains(reason), "{step:?}");
+        assert!(three.plan(&[step]).unwrap_err().to_string().contains(reason), "{step:?}");
     }
     let narrow = layout(1, &Vec::from_iter([0].into_iter().chain((1..31).step_by(2)).map(Step::Split)));
-    assert!(narrow.plan(&[Step::Split(31)]).unwrap_err().contains("one key hash"));
+    assert!(narrow.plan(&[Step::Split(31)]).unwrap_err().to_string().contains("one key hash"));
     assert!(Layout::new(0, 0).is_err() && Layout::new(1_025, 0).is_err());
     let half = Layout::new(1_024, 0).unwrap();
     let full = changed(&half, &Vec::from_iter((0..512).map(Step::Split)), 0);
     assert_eq!(full.segments.len(), SEGMENTS_MAX);
-    assert!(full.plan(&[Step::Split(600)]).unwrap_err().contains("sealed segments are removed"));
+    assert!(full.plan(&[Step::Split(600)]).unwrap_err().to_string().contains("sealed segments are removed"));
 }
 
 #[test]
@@ -114,7 +114,8 @@ fn the_first_format_is_read_and_written_as_it_was() {
 
 #[test]
 fn a_record_that_is_newer_or_would_lose_keys_is_not_used() {
-    let error_for = |old: &str, new: &str| Record::decode(FORMAT_1.replace(old, new).as_bytes()).unwrap_err();
+    let error_for =
+        |old: &str, new: &str| Record::decode(FORMAT_1.replace(old, new).as_bytes()).unwrap_err().to_string();
     assert!(error_for(r#""format":1,"createdMs":5"#, r#""format":2"#).contains("newer release"));
     assert!(error_for(r#""id":1,"first":0"#, r#""id":1,"first":1"#).contains("each key exactly once"));
     assert!(error_for(r#""nextId":3"#, r#""nextId":1"#).contains("out of order"));

@@ -47,6 +47,19 @@ pub struct HandOver {
     topics: BTreeMap<String, bool>,
 }
 
+/// The reason why a bundle was not handed over to its next owner.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandOverError {
+    #[error("this broker is not registered in the cluster")]
+    NotRegistered,
+    /// The next owner may still have taken the bundle over.
+    #[error("the next owner did not respond within {TAKE_OVER_TIMEOUT:?}")]
+    Timeout,
+    /// The call failed or was rejected. The text comes from [`Peers::take_over`](super::Peers::take_over).
+    #[error("{0}")]
+    Peer(String),
+}
+
 fn is_being_handed_over(record: &[u8]) -> bool {
     serde_json::from_slice(record).is_ok_and(|record: BundleOwner| record.disabled)
 }
@@ -132,16 +145,16 @@ impl Cluster {
         version: Version,
         closed: &mut Vec<(TopicName, Departed)>,
         next: &BrokerRecord,
-    ) -> Result<(), String> {
+    ) -> Result<(), HandOverError> {
         let Some(peers) = self.peers() else {
-            return Err("this broker is not registered in the cluster".into());
+            return Err(HandOverError::NotRegistered);
         };
         let named = closed.iter().take(PRELOADED_TOPICS_MAX);
         let topics = named.map(|(topic, departed)| (topic.as_str().to_owned(), departed.has_producers()));
         let request = HandOver { version: version.0, topics: topics.collect() };
         tokio::select! {
-            taken = peers.take_over(next, &bundle.0, bundle.1, &request) => taken?,
-            () = self.clock.sleep(TAKE_OVER_TIMEOUT) => return Err(format!("the next owner did not respond within {TAKE_OVER_TIMEOUT:?}")),
+            taken = peers.take_over(next, &bundle.0, bundle.1, &request) => taken.map_err(HandOverError::Peer)?,
+            () = self.clock.sleep(TAKE_OVER_TIMEOUT) => return Err(HandOverError::Timeout),
         }
         for (_, departed) in closed.drain(..) {
             // With advertised listeners, each client needs its own listener's address, so it must do a lookup

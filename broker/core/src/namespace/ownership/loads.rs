@@ -53,7 +53,7 @@ impl Cluster {
             }
         };
         let answers = stream::iter(brokers.values().map(ask)).buffer_unordered(CONCURRENCY);
-        let report = answers.filter_map(|report| async { report });
-        report.map(|report| (report.broker_id.clone(), report)).collect().await
+        let reports = answers.filter_map(|report| async { report });
+        reports.map(|report| (report.broker_id.clone(), report)).collect().await
     }
 }

@@ -162,7 +162,7 @@ impl Cluster {
                     return Ok(ReleaseOutcome::HandedOver);
                 }
                 Err(error) => {
-                    tracing::warn!(namespace = %bundle.0, range = %bundle.1, to = next.broker_id, error, "could not hand the bundle over; releasing it so that any broker can claim it");
+                    tracing::warn!(namespace = %bundle.0, range = %bundle.1, to = next.broker_id, error = error.to_string(), "could not hand the bundle over; releasing it so that any broker can claim it");
                 }
             }
         }
