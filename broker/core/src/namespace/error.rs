@@ -30,8 +30,8 @@ pub enum StoreError {
     /// The stored record cannot be decoded.
     #[error("record {key} in the metadata store is corrupt: {reason}")]
     Corrupt { key: String, reason: String },
-    /// The metadata store failed. The relay of every release recognizes this error by the prefix `metadata`, so
-    /// this message must keep the prefix, and no other variant's message may start with it.
+    /// The metadata store failed. Another broker's relay, which may run another release, recognizes this
+    /// error by the prefix `metadata`. This message must keep the prefix, and no other variant may use it.
     #[error("metadata store: {0}")]
     Metadata(String),
     /// No broker serves the topic at the moment. The client should repeat the lookup.

@@ -412,7 +412,7 @@ mod tests {
             ..Default::default()
         };
         let strategy = Strategy::AlwaysCompatible;
-        let is_invalid = |error| matches!(error, StoreError::Schema(refusal) if refusal.is_invalid());
+        let is_invalid = |error| matches!(error, StoreError::Schema(reason) if reason.is_invalid());
         assert!(registry.add(&topic, &schema, strategy).await.is_err_and(is_invalid));
         assert!(registry.check_consumer(&topic, &schema, strategy, true).await.is_err_and(is_invalid));
 
