@@ -1,3 +1,3 @@
-//! The admin REST (`/admin/v2`, `/lookup/v2`, `/metrics`) as pulsar-admin, pulsarctl and curl call it.
+//! Serves the admin REST API (`/admin/v2`, `/lookup/v2`, `/metrics`) for pulsar-admin, pulsarctl and curl.
 
 pub use magnetar_broker_admin::{HINTS, KafkaGroup, router};

@@ -1,4 +1,4 @@
-//! Which broker is to serve a bundle: pure decisions over what brokers report.
+//! Decides which broker should serve each bundle, based on the load that brokers report. No IO.
 
 pub use magnetar_broker_core::balance::{
     Action, AutoFailover, BUNDLE_LOAD, Balancer, BrokerRecord, BundleStats, Candidate, FailureDomain,

@@ -1,3 +1,4 @@
-//! Stored entries as messages for people: batches opened, payloads decoded, searched, and changed into copies.
+//! Presents stored entries as readable messages: unpacks batches, decodes and searches payloads, and builds
+//! edited copies.
 
 pub use magnetar_broker_admin::browse::{Change, Id, Line, Message, Progress, Query};

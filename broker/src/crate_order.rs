@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// Each of these crates may depend on those before it. Every other crate in `broker/` is a protocol or the admin API.
+/// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
+/// in `broker/` is a protocol or the admin API.
 const SHARED: [&str; 4] = ["log", "message", "topic", "core"];
 
-/// Returns the dependencies in a crate's manifest that start with `prefix`, without it. Those of tests count too.
+/// Returns the dependencies in a crate's manifest that start with `prefix`, with the prefix removed.
+/// Dev-dependencies are included.
 fn dependencies(folder: &Path, prefix: &str) -> BTreeSet<String> {
     let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
     let names = manifest.lines().filter_map(|line| line.strip_prefix(prefix)?.split(['.', ' ']).next());

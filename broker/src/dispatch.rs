@@ -1,4 +1,4 @@
-//! Decides which consumer of a subscription gets which entry, for all four subscription types.
+//! Decides which consumer of a subscription receives which entry, for all four subscription types.
 
 pub use magnetar_broker_topic::dispatch::{
     Action, ActiveRule, ConsumerId, ConsumerSpec, Dispatcher, EntryInfo, JoinError, KeyShared, Limits,

@@ -1,8 +1,10 @@
-//! The broker: speaks Pulsar's binary protocol and admin REST and Kafka's protocol, owns topics, and writes them as ledgers.
+//! Implements the broker, which serves the Pulsar protocol, the admin REST API and the Kafka protocol, owns
+//! topics, and stores them in ledgers.
 //!
-//! `deploy` starts it as a role, and tests start it in their own process. [`service`] starts and stops the internal crates
-//! below this folder. Every other module only re-exports, by name, what was released from them. The broker must never know a
-//! bookie's inside (they meet on the wire, through the ledger client) or which metadata store is below it.
+//! `deploy` starts the broker as a role, and tests start it in their own process. [`service`] starts and
+//! stops the internal crates below this folder. Every other module only re-exports, by name, the released
+//! items of those crates. The broker must never depend on a bookie's internals (it reaches bookies only over
+//! the network, through the ledger client) or on a particular metadata store.
 
 pub mod access;
 pub mod admin;

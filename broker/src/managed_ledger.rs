@@ -1,4 +1,5 @@
-//! The managed ledger: the entries of a topic, in an ordered list of ledgers of which the last one takes appends.
+//! Provides the managed ledger, which stores a topic's entries in an ordered list of ledgers and appends to
+//! the last one.
 
 pub use magnetar_broker_log::managed_ledger::{
     AppendRefused, Conditions, Found, Indexes, LedgerInfo, LedgerList, LedgerState, ManagedLedger,

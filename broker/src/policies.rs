@@ -1,4 +1,5 @@
-//! Policies as values: what operators have set for topics, in the form in which topics act on it. `table` has a row for each.
+//! Provides the policies that operators set for topics, as typed values that topics act on. [`POLICIES`]
+//! lists every policy.
 
 pub use magnetar_broker_topic::policies::{
     AUTO_SCALE, Action, AgeQuota, AutoScale, Ceilings, DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY,
@@ -7,5 +8,5 @@ pub use magnetar_broker_topic::policies::{
     Traffic,
 };
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use crate::compat::{ENTRY_FILTERS, RecentPolicies, StoredPolicies, are_entry_filters, follow};

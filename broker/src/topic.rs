@@ -1,4 +1,4 @@
-//! One topic: its producers, its subscriptions and the log below them, owned by one task.
+//! Provides the topic: one task that owns the topic's producers, its subscriptions and its managed ledger.
 
 pub use magnetar_broker_message::{Entry, Format};
 pub use magnetar_broker_topic::{

@@ -1,4 +1,5 @@
-//! OffsetCommit, OffsetFetch and OffsetDelete: how far a group has come.
+//! Handles OffsetCommit, OffsetFetch and OffsetDelete, which store, read and delete a group's committed
+//! offsets.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -22,13 +23,13 @@ use super::refusal::{Refusal, TRY_AGAIN, told};
 use crate::group_requests::{non_empty, who};
 use crate::groups::{Committed, Coordinator, GroupName, Partition, Who};
 
-/// Kafka's own limit.
+/// Maximum size of the metadata string of a committed offset. Kafka has the same limit.
 const METADATA_BYTES_MAX: usize = 4_096;
 
-/// Partitions by the name of their topic.
+/// The partition numbers in a request, grouped by topic name.
 type Asked = Vec<(Text, Vec<i32>)>;
 
-/// How much an OffsetFetch names.
+/// Counts the groups and partitions in an OffsetFetch request, for the limit on the size of a request.
 pub(super) fn named(request: &OffsetFetchRequestData) -> usize {
     let of_one = request.topics.iter().flatten().map(|topic| &topic.partition_indexes);
     let of_groups = request
@@ -50,7 +51,8 @@ impl Context {
         header: &Header,
     ) -> OffsetCommitResponseData {
         let (mut offsets, mut topics) = (Vec::new(), Vec::new());
-        // Versions 2 to 4 have the field. As in Kafka, every value but -1 counts from now.
+        // Only versions 2 to 4 have `retention_time_ms`. As in Kafka, any value other than -1 is relative to
+        // the current time.
         let expires_ms = (header.version <= 4 && request.retention_time_ms != -1)
             .then(|| self.service.clock.unix_ms().saturating_add_signed(request.retention_time_ms));
         let throttled = async {
@@ -137,7 +139,8 @@ impl Context {
         ))
     }
 
-    /// Version 8 brought several groups, with types of their own.
+    /// Handles OffsetFetch. From version 8 on, a request can name several groups and uses different message
+    /// types.
     pub(super) async fn fetch_offsets(
         &self,
         request: OffsetFetchRequestData,
@@ -149,7 +152,8 @@ impl Context {
                 let asked = group.topics.map(|topics| {
                     topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
                 });
-                // All offsets of one group, again and again, would make a small request a huge answer.
+                // All offsets of a group are returned only once. Otherwise a small request that repeats the
+                // group could cause a huge response.
                 if asked.is_some() || seen.insert(group.group_id.clone()) {
                     let found = self.offsets(group.group_id.as_str(), asked).await;
                     let error_code = told(&found).0;
@@ -168,7 +172,7 @@ impl Context {
             .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
         let found = self.offsets(request.group_id.as_str(), asked.clone()).await;
         let error_code = told(&found).0;
-        // Version 1 has no code but those of partitions.
+        // Version 1 has no top-level error code, so the error is also reported for each partition.
         let refused = |(name, numbers): (Text, Vec<i32>)| {
             topic_of(name, numbers.into_iter().map(|number| partition_of(number, error_code, None)))
         };
@@ -189,7 +193,8 @@ impl Context {
         OffsetFetchResponseData { error_code, topics: topics.collect(), ..Default::default() }
     }
 
-    /// Of these partitions, or all that the caller may see.
+    /// Returns the group's committed offsets for the `requested` partitions or, if that is `None`, for all
+    /// topics that the caller may see.
     async fn offsets(
         &self,
         group: &str,
@@ -208,7 +213,8 @@ impl Context {
         for (name, numbers) in asked {
             let (topic, refused) = match self.described(name.as_str(), Use::See, RECENT).await {
                 Ok(topic) => (Some(topic), Code::None),
-                // To say that there is no offset would send the consumer to the beginning or the end.
+                // The client must retry. A response without an offset would make the consumer reset to the
+                // start or the end of the partition.
                 Err(Refusal { code: TRY_AGAIN | Code::UnknownServerError, .. }) => {
                     return Err(Code::CoordinatorLoadInProgress.into());
                 }

@@ -1,4 +1,5 @@
-//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Topics have a configuration; a broker's is read-only.
+//! Handles DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Topic configurations can be changed;
+//! the broker configuration is read-only.
 
 use std::time::Duration;
 
@@ -22,25 +23,26 @@ use super::context::{Context, RECENT, Use};
 use super::refusal::{Refusal, told};
 use super::settings::{self, Configs, ForProducers, InForce, KNOWN, Kind};
 
-/// Kinds of resources.
+/// Kafka's resource type codes for a topic and a broker.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
-/// Where a value comes from.
+/// Kafka's `config_source` codes, which state whether a value comes from the topic, the broker or the
+/// default.
 const OF_TOPIC: i8 = 1;
 const OF_BROKER: i8 = 4;
 const DEFAULT: i8 = 5;
 
-/// What is done to a value.
+/// Kafka's operation codes in IncrementalAlterConfigs.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// An operation, a name and a value.
+/// One change to a configuration: the operation code, the name of the setting and the value.
 type Change = (i8, String, Option<String>);
 
-/// Every setting of a topic.
+/// Returns a DescribeConfigs row for every known topic setting, with its value from `configs` or its default.
 pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
     let row = |(Setting { name, default }, kind): (Setting, Kind)| DescribeConfigsResourceResult {
         name: text(name),
@@ -65,8 +67,8 @@ impl Context {
         Ok(ForProducers::new(&settings::stored(&*policies.own(topic).await?), &policies.of(topic).await?))
     }
 
-    /// Returns the topic's own policies and its namespace's retention. The former are not cached: another broker may have just
-    /// changed them.
+    /// Returns the topic's own policies and its namespace's retention. The topic's policies bypass the cache,
+    /// because another broker may have just changed them.
     pub(super) async fn policies_of(
         &self,
         topic: &TopicName,
@@ -122,7 +124,7 @@ impl Context {
             value: Some(text(value)),
             read_only: true,
             config_source: OF_BROKER,
-            // Text.
+            // Type 2 is STRING.
             config_type: 2,
             ..Default::default()
         };
@@ -151,11 +153,11 @@ impl Context {
             ]
             .map(of_broker)
             .into()),
-            _ => Err(Refusal::new(Code::InvalidRequest, "only topics and brokers have a configuration")),
+            _ => Err(Refusal::new(Code::InvalidRequest, "unsupported resource type; only topics and brokers have a configuration")),
         }
     }
 
-    /// What is not named goes back to its default.
+    /// Handles AlterConfigs. Settings that the request omits are reset to their defaults.
     pub(super) async fn alter_configs(
         &self,
         request: alter_configs_request::AlterConfigsRequestData,
@@ -224,7 +226,8 @@ impl Context {
             if kind != TOPIC {
                 return Err(Refusal::new(
                     Code::InvalidRequest,
-                    "only a topic's configuration is changed this way; see `magnetar admin brokers`",
+                    "only topic configurations can be altered through the Kafka protocol; for broker \
+                     settings, see `magnetar admin brokers`",
                 ));
             }
             let topic = self.described(name, Use::Administer, Duration::ZERO).await?.name;
@@ -236,7 +239,7 @@ impl Context {
             };
             let mut outcome = change(&mut own);
             if outcome.is_ok() && !is_trial {
-                // Each attempt starts from the record that it replaces, so that concurrent changes all hold.
+                // Each attempt starts from the record that it replaces, so that no concurrent change is lost.
                 self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
             }
             outcome
@@ -259,7 +262,8 @@ fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), 
         _ => {
             return Err(Refusal::new(
                 Code::InvalidConfig,
-                format!("{name} needs a value, and only lists are appended to"),
+                format!("invalid operation on {name}: every operation except DELETE needs a value, and APPEND \
+                     and SUBTRACT apply only to lists"),
             ));
         }
     };

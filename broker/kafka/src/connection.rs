@@ -1,7 +1,7 @@
-//! One client's connection: frames in, admission, answers out.
+//! Serves one Kafka connection: reads request frames, admits them, and writes the responses.
 //!
-//! Several Produce requests may wait for their bookies at once. Any other request is served when those before it are answered,
-//! and nothing is read meanwhile.
+//! Several Produce requests may wait for the bookies at once. Any other request is served only after all
+//! earlier requests have their responses, and nothing is read from the socket while it is served.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -25,31 +25,31 @@ use super::login::Authentication;
 use super::produce::Producing;
 use super::{Front, NAMED_MAX};
 
-/// Of a frame: a stranger's, in which the longest token fits; a Produce, as in Kafka; any other, which takes up to forty times
-/// that once it is decoded.
+/// Maximum frame size before authentication. Fits the longest token.
 const STRANGER_BYTES_MAX: usize = 24 << 10;
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
 const OTHER_BYTES_MAX: usize = 1 << 20;
 
 const READ_BYTES: usize = 32 << 10;
 const READ_BYTES_MIN: usize = 4 << 10;
-/// The header of a Produce request and the name of its first topic are expected within this many bytes.
+/// Number of leading bytes of a Produce request that are expected to contain its header and the name of its
+/// first topic.
 const HEAD_BYTES: usize = 2 << 10;
 const _: () = assert!(LENGTH_BYTES + HEAD_BYTES <= UNCHARGED_BYTES);
 
-/// Kafka's own limit for a connection that says nothing.
+/// Timeout after which a connection that sends no requests is closed. Kafka has the same default.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Time for a response to leave. It holds memory that all clients share.
+/// Timeout for writing a response to the client. An unsent response holds memory that all clients share.
 const TRANSFER_MAX: Duration = Duration::from_secs(60);
-/// Times are looked at this often.
+/// Interval between checks for timed-out requests, unused partitions and an idle connection.
 const TICK: Duration = Duration::from_secs(5);
 
-/// Why a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum End {
     #[error(transparent)]
     Gone(#[from] io::Error),
-    /// The broker does not go on with it.
+    /// The broker closes the connection, for the given reason.
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -68,7 +68,7 @@ impl From<Evicted> for End {
     }
 }
 
-/// Ends the connection.
+/// The handle through which the rest of the broker closes a Kafka connection.
 struct Closer(Signal);
 
 impl service::Connection for Closer {
@@ -80,13 +80,15 @@ impl service::Connection for Closer {
         self.0.give();
     }
 
-    /// The protocol has no ping.
+    /// Returns whether the connection is closed. The Kafka protocol has no ping, so the client cannot be
+    /// probed.
     fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
         Box::pin(std::future::ready(self.0.is_given()))
     }
 }
 
-/// Serves a connection until it ends. With authentication it must be admitted by `deadline`, on the broker's clock.
+/// Serves a connection until it ends. If authentication is enabled, the client must authenticate by
+/// `deadline`, on the broker's clock.
 pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadline: Duration) {
     let (service, closed) = (Arc::clone(&front.service), Signal::new());
     let id = service.connections.next_id();
@@ -108,14 +110,14 @@ pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadlin
     let end = tokio::select! {
         biased;
         () = closed.given() => return,
-        () = link.overdue(service.clock.sleep(deadline.saturating_sub(service.clock.now()))) => End::Refused("not authenticated in time".into()),
+        () = link.overdue(service.clock.sleep(deadline.saturating_sub(service.clock.now()))) => End::Refused("the client did not authenticate before the timeout".into()),
         Err(end) = connection.run() => end,
     };
     match end {
-        End::Gone(reason) => tracing::debug!(peer = link.peer, %reason, "a connection of Kafka's ended"),
-        End::Refused(reason) => tracing::info!(peer = link.peer, reason, "closing a connection of Kafka's"),
+        End::Gone(reason) => tracing::debug!(peer = link.peer, %reason, "a Kafka connection ended"),
+        End::Refused(reason) => tracing::info!(peer = link.peer, reason, "closing a Kafka connection"),
         End::Request(reason) => {
-            tracing::warn!(peer = link.peer, %reason, "closing a connection that broke Kafka's protocol")
+            tracing::warn!(peer = link.peer, %reason, "closing a Kafka connection because the client sent an invalid request")
         }
     }
 }
@@ -126,10 +128,11 @@ struct Connection {
     stream: Stream,
     buffer: BytesMut,
     intake: Intake,
-    /// The size of the incomplete frame in the buffer, with its prefix, if the frame is large.
+    /// The size of the incomplete frame in the buffer, including its length prefix, if the frame is large
+    /// enough to be charged to the request memory.
     large_frame_bytes: Option<usize>,
     heard_at: Duration,
-    /// Answers that have not left yet.
+    /// Encoded responses that have not been written to the socket yet.
     out: BytesMut,
     authentication: Authentication,
     producing: Producing,
@@ -148,7 +151,7 @@ impl Connection {
                 let served = self.on_frame(frame).await;
                 drop(memory);
                 if served.is_err() {
-                    // The answer says why.
+                    // The buffered response explains the error, so it is sent before the connection closes.
                     self.flush().await?;
                 }
                 served?;
@@ -161,7 +164,7 @@ impl Connection {
             if was_full && !self.producing.is_full() {
                 continue;
             }
-            // Responses to earlier requests still leave while a large frame waits for memory.
+            // Responses to earlier requests are still sent while a large frame waits for memory.
             let read = async {
                 if let Some(frame_bytes) = self.large_frame_bytes {
                     self.intake.make_room(&mut self.buffer, frame_bytes).await?;
@@ -191,7 +194,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the next frame without its length prefix, or else prepares the next read.
+    /// Returns the next frame without its length prefix. If the frame is incomplete, prepares the buffer for
+    /// the next read and returns `None`.
     async fn take_frame(&mut self) -> Result<Option<Bytes>, End> {
         let mut missing = 0;
         self.large_frame_bytes = None;
@@ -199,7 +203,8 @@ impl Connection {
             let size = u32::from_be_bytes([a, b, c, d]) as usize;
             let max = match i16::from_be_bytes([key, key_low]) {
                 _ if !self.link.admitted.is_given() && size > STRANGER_BYTES_MAX => {
-                    // A client with a certificate need not sign in.
+                    // A client with a TLS certificate need not use SASL, so the broker tries to authenticate
+                    // it before applying the size limit.
                     self.authentication.context().await?;
                     return Box::pin(self.take_frame()).await;
                 }
@@ -207,7 +212,7 @@ impl Connection {
                 _ => OTHER_BYTES_MAX,
             };
             if size > max {
-                return Err(End::Refused(format!("a request of {size} bytes exceeds the limit of {max}")));
+                return Err(End::Refused(format!("a request of {size} bytes exceeds the limit of {max} bytes")));
             }
             missing = (LENGTH_BYTES + size).saturating_sub(self.buffer.len());
             if missing == 0 {
@@ -297,12 +302,13 @@ impl Connection {
         let mut slices = Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)));
         let written =
             tokio::time::timeout(TRANSFER_MAX, vectored::write_all(&mut self.stream.writer, &mut slices));
-        Ok(written.await.map_err(|_| End::Refused("it does not read its answers".into()))??)
+        Ok(written.await.map_err(|_| End::Refused("timed out writing a response; the client is not reading from the connection".into()))??)
     }
 }
 
-/// The tenant of the first topic pays for a Produce request, if the client may produce to that topic. The namespace of the login
-/// does not count, because any client can name it.
+/// Returns the tenant whose memory share a large request is charged to. For a Produce request that is the
+/// tenant of the first topic, if the client may produce to that topic. The namespace of the login is ignored,
+/// because a client can name any namespace.
 async fn payer(context: &Context, mut head: Bytes) -> Payer {
     let header = Header::read(&mut head).ok().filter(|header| header.api == Api::Produce);
     let name = header.and_then(|header| produce::first_topic(head, header.version));

@@ -1,4 +1,5 @@
-//! The requests of the consumer protocol (KIP-848). The coordinator is told what a member's names and pattern come to.
+//! Handles the requests of the consumer group protocol (KIP-848). Resolves a member's topic names and pattern
+//! to topics before it calls the coordinator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,11 +25,11 @@ use crate::groups::{
     Subscription,
 };
 
-/// Of a pattern, and of what it is compiled to.
+/// Maximum length of the regular expression in a subscription.
 const PATTERN_BYTES_MAX: usize = 1_024;
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
-/// The numbers of each topic.
+/// Groups partition numbers by topic id.
 fn by_topic(partitions: &Partitions) -> Vec<(u128, Vec<i32>)> {
     let all = Vec::from_iter(partitions.iter().copied());
     all.chunk_by(|one, next| one.0 == next.0)
@@ -66,14 +67,14 @@ impl Context {
         {
             return Err(Refusal::new(
                 Code::InvalidRequest,
-                "the id of a member or an instance has 255 bytes at most",
+                "a member id or instance id must not be longer than 255 bytes",
             ));
         }
         let mut who = who(&request.member_id, request.instance_id.as_ref(), request.member_epoch);
         if who.member.is_empty() {
             who.member = self.member_id("member");
         }
-        let unknown = || Refusal::new(Code::UnsupportedAssignor, "the assignors are uniform and range");
+        let unknown = || Refusal::new(Code::UnsupportedAssignor, "unsupported server assignor; use uniform or range");
         let assignor = request
             .server_assignor
             .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
@@ -86,7 +87,8 @@ impl Context {
             || request.rebalance_timeout_ms >= 0
             || assignor.is_some()
             || client != (client_id(header), self.host());
-        // A plain heartbeat is never throttled: the member would lose its partitions.
+        // A heartbeat that changes nothing is never throttled, because the member could time out and lose its
+        // partitions.
         if is_update && who.generation >= 0 {
             coordinator.throttle().await?;
         }
@@ -147,7 +149,7 @@ impl Context {
         })
     }
 
-    /// Returns `None` if no topic has this name.
+    /// Looks up a topic's id and partition count by name. Returns `None` if no topic has this name.
     async fn resolve(&self, name: &str, to: Use, age_max: Duration) -> Result<Option<Subscribed>, Refusal> {
         match self.described(name, to, age_max).await {
             Ok(topic) => {
@@ -160,7 +162,9 @@ impl Context {
         }
     }
 
-    /// The caller must be allowed to see the other members' topics, because the upgraded group shows their ids and partitions.
+    /// Resolves the topics of a classic group's members before the group is upgraded to the consumer
+    /// protocol. The caller must be allowed to see these topics, because the upgraded group reveals their ids
+    /// and partitions.
     async fn resolve_for_upgrade(&self, names: BTreeSet<String>) -> Result<ResolvedTopics, Refusal> {
         if names.len() > NAMED_MAX {
             return Err(Code::GroupMaxSizeReached.into());
@@ -173,7 +177,8 @@ impl Context {
         Ok(resolved)
     }
 
-    /// Returns the topics that a classic leader would find under these names, ordered by id.
+    /// Returns the named topics that exist and that the caller may see, ordered by id. The leader of a
+    /// classic group would find the same topics.
     pub(super) async fn visible_topics(&self, names: &[String]) -> Result<Vec<Subscribed>, Refusal> {
         if names.len() > NAMED_MAX {
             return Err(Code::GroupMaxSizeReached.into());
@@ -199,7 +204,7 @@ impl Context {
         if !subscription.pattern.is_empty() {
             let invalid = |reason: String| Refusal::new(Code::InvalidRegularExpression, reason);
             if subscription.pattern.len() > PATTERN_BYTES_MAX {
-                return Err(invalid(format!("a pattern has {PATTERN_BYTES_MAX} bytes at most")));
+                return Err(invalid(format!("a subscription pattern must not be longer than {PATTERN_BYTES_MAX} bytes")));
             }
             let pattern = RegexBuilder::new(&format!("^(?:{})$", subscription.pattern))
                 .size_limit(COMPILED_BYTES_MAX)

@@ -1,4 +1,5 @@
-//! An admitted connection: who it is, what its names mean, and what it may do.
+//! Provides the context of an authenticated Kafka connection: its identity, the resolution of topic and group
+//! names, and permission checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,15 @@ use super::refusal::{Refusal, TRY_AGAIN};
 use super::state::{Described, groups_namespace};
 use crate::groups::{Coordinator, GroupName, parse_topic, spell_topic};
 
-/// How old a topic's description may be, unless it lacks what is asked for.
+/// Maximum age of a cached topic description. A description that does not have the requested partition is
+/// read again regardless of its age.
 pub(super) const RECENT: Duration = Duration::from_secs(5);
 
-/// For a topic to be loaded and indexed, which goes on while the client asks again.
+/// Timeout for loading and indexing a topic. After the timeout, loading continues while the client retries.
 const OPEN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The key of every stored offset repeats the group id, so Kafka's 32 KiB would multiply the size of a commit.
+/// Maximum length of a group id. The key of every stored offset repeats the group id, so Kafka's limit of 32
+/// KiB would multiply the size of a commit.
 const GROUP_BYTES_MAX: usize = 1_024;
 
 pub(super) struct Context {
@@ -31,11 +34,11 @@ pub(super) struct Context {
     pub(super) service: Arc<BrokerService>,
     pub(super) link: Link,
     pub(super) session: Session,
-    /// Of its groups, and of the topics that it names without one.
+    /// The namespace of this connection's groups, and of topics that it names without a namespace.
     pub(super) namespace: NamespaceName,
 }
 
-/// What is to be done with a topic.
+/// The operation that a request performs on a topic. Determines the required permission.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Use {
     See,
@@ -55,16 +58,17 @@ impl Use {
     }
 }
 
-/// A partition that a connection may use, and has in memory.
+/// A loaded partition that a connection has permission to use.
 pub(super) struct Opened {
     pub(super) topic: TopicName,
     pub(super) handle: Handle,
-    /// The count of policy changes at which the right was checked.
+    /// The value of the policy change counter when the permission was last checked.
     pub(super) checked: u64,
 }
 
 impl Context {
-    /// Accepts a bare name, `tenant/namespace/name`, or a full Pulsar name.
+    /// Parses a topic name from a request. Accepts a bare name, `tenant/namespace/name`, or a full Pulsar
+    /// name.
     pub(super) fn topic(&self, name: &str) -> Result<TopicName, Refusal> {
         parse_topic(&self.namespace, name).map_err(|error| Refusal::new(Code::InvalidTopicException, error))
     }
@@ -83,12 +87,14 @@ impl Context {
 
     pub(super) async fn check_topic(&self, topic: &TopicName, to: Use) -> Result<(), Refusal> {
         if matches!(to, Use::Produce | Use::Administer) && *topic.namespace() == groups_namespace() {
-            return Err(Refusal::new(Code::InvalidTopicException, "this namespace is for brokers alone"));
+            return Err(Refusal::new(Code::InvalidTopicException, "the namespace of this topic is reserved for the brokers; clients cannot produce to it or \
+                 administer it"));
         }
         self.check(to.permission(topic.clone()), Code::TopicAuthorizationFailed).await
     }
 
-    /// A topic that exists, as it was at most `age_max` ago. The right comes first: a stranger learns nothing of what there is.
+    /// Returns the description of an existing topic, which may be up to `age_max` old. The permission is
+    /// checked first, so that an unauthorized client cannot learn which topics exist.
     pub(super) async fn described(
         &self,
         name: &str,
@@ -103,7 +109,8 @@ impl Context {
         })
     }
 
-    /// A topic that has this partition, and the topic that holds the partition.
+    /// Returns the description of the named topic, and the name of the Pulsar topic that stores its partition
+    /// `number`.
     pub(super) async fn partition(
         &self,
         name: &str,
@@ -113,7 +120,7 @@ impl Context {
         self.partition_within(name, number, to, RECENT).await
     }
 
-    /// Like [`Self::partition`], from a description that is at most `age_max` old.
+    /// Works like [`Self::partition`], but uses a cached description only if it is at most `age_max` old.
     pub(super) async fn partition_within(
         &self,
         name: &str,
@@ -130,7 +137,8 @@ impl Context {
         Err(Code::UnknownTopicOrPartition.into())
     }
 
-    /// Loads a partition that this broker serves, and has `enter` make of it what the caller keeps.
+    /// Loads a partition that this broker serves, passes it to `enter`, and returns the result of `enter`.
+    /// Fails with a retriable error after `OPEN_TIMEOUT`.
     pub(super) async fn open<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         name: &str,
@@ -146,11 +154,12 @@ impl Context {
             self.check_owned(&topic)?;
             enter(Opened { topic, handle, checked }).await
         };
-        let late = |_| Refusal::new(TRY_AGAIN, "the partition is still being opened; try again");
+        let late = |_| Refusal::new(TRY_AGAIN, "the partition is still loading; retry the request");
         tokio::time::timeout(OPEN_PATIENCE, open).await.map_err(late)?
     }
 
-    /// A broker whose lease has ended does not know where a partition ends.
+    /// Fails unless this broker still owns the partition. A broker whose lease has expired does not know the
+    /// partition's current end offset.
     pub(super) fn check_owned(&self, partition: &TopicName) -> Result<(), Refusal> {
         if self.service.ownership.is_owned(partition) {
             Ok(())
@@ -159,7 +168,8 @@ impl Context {
         }
     }
 
-    /// Checks the permission on an open partition again if policies have changed, and returns whether they have.
+    /// Checks the permission on an open partition again if policies have changed. Returns whether the
+    /// policies have changed.
     pub(super) async fn recheck(&self, opened: &mut Opened, to: Use) -> Result<bool, Refusal> {
         let topic = &opened.topic;
         let rechecked =
@@ -167,10 +177,11 @@ impl Context {
         rechecked.await.map_err(|denied| Refusal::new(Code::TopicAuthorizationFailed, denied))
     }
 
-    /// A group is to its namespace what a subscription of that name is.
+    /// Validates a group id, checks the caller's permission, and returns the group's full name. A group needs
+    /// the same permission as a subscription of that name in its namespace.
     pub(super) async fn group(&self, name: &str) -> Result<GroupName, Refusal> {
         if name.len() > GROUP_BYTES_MAX {
-            return Err(Refusal::new(Code::InvalidGroupId, "a group id has at most 1024 bytes"));
+            return Err(Refusal::new(Code::InvalidGroupId, "a group id must not be longer than 1024 bytes"));
         }
         let permission =
             Permission::Consume(Scope::Namespace(self.namespace.clone()), Subscriptions::Named(name.into()));
@@ -179,7 +190,7 @@ impl Context {
         Ok(GroupName { namespace: self.namespace.clone(), local: name.into() })
     }
 
-    /// Of a group that this broker coordinates.
+    /// Returns the coordinator and the full name of a group. Fails unless this broker coordinates the group.
     pub(super) async fn coordinator(&self, name: &str) -> Result<(Coordinator, GroupName), Refusal> {
         let group = self.group(name).await?;
         let coordinator = self.front.kafka.coordinator(group.shard()).await?;
@@ -188,7 +199,8 @@ impl Context {
         Ok((coordinator.charged_to(quota), group))
     }
 
-    /// Like [`Self::coordinator`], for a request that can create the group. The namespace must exist.
+    /// Works like [`Self::coordinator`], for a request that can create the group. Also checks that the
+    /// namespace exists.
     pub(super) async fn coordinator_for_write(
         &self,
         name: &str,
@@ -204,7 +216,7 @@ impl Context {
         }
     }
 
-    /// Makes an administrator's change, with a line in the audit log.
+    /// Runs an administrative change and records its outcome in the audit log.
     pub(super) async fn audited<T>(
         &self,
         request: &str,

@@ -1,4 +1,5 @@
-//! Fetch: batches from an offset on. A request that finds too little waits, and is woken by its topics.
+//! Handles Fetch, which returns record batches starting at an offset. A request that finds fewer than
+//! `min_bytes` waits until one of its partitions has new data.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -21,14 +22,15 @@ use super::context::{Context, Opened, Use};
 use super::produce::owned;
 use super::refusal::{Refusal, TRY_AGAIN};
 
-/// Of an answer, whatever a client asks for; and while the memory for all answers is used up.
+/// Maximum size of a Fetch response, regardless of the size that the client requests.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 const SCARCE_BYTES: usize = 64 << 10;
 
-/// A client that has gone is noticed only when its request is answered.
+/// Maximum time that a Fetch waits for data. The broker notices a disconnected client only when it sends the
+/// response.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A connection leaves a partition that it has not asked for for so long.
+/// Timeout after which a connection closes its reader on a partition that it has not fetched from.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 struct Session {
@@ -37,35 +39,37 @@ struct Session {
     used_at: Duration,
 }
 
-/// The partitions that a connection reads.
+/// The fetch state of one connection: an open reader for each partition that it fetches from.
 #[derive(Default)]
 pub(super) struct Fetching {
     sessions: HashMap<(Text, i32), Session>,
-    /// Each request begins at another partition, so that none takes all the room each time.
+    /// Counter that rotates the partition that is read first, so that one partition cannot fill every
+    /// response.
     turn: usize,
 }
 
-/// One partition of a request.
+/// The progress of one partition within a Fetch request.
 struct Part {
     answer: Partition,
-    /// `None` once it has an error.
+    /// The partition's reader. `None` after an error on this partition.
     session: Option<Session>,
     next: i64,
-    /// Bytes that it may still take.
+    /// Number of bytes that this partition may still add to the response.
     room: usize,
 }
 
-/// What a request has gathered.
+/// The progress of a Fetch request across all its partitions.
 struct Gathered {
     bytes: usize,
     bytes_max: usize,
-    /// For those bytes, and for what is being read.
+    /// The memory reserved for the collected bytes and for the read in progress.
     ticket: Option<Ticket>,
-    /// A partition has more than fits: waiting would only hold it up.
+    /// Whether a partition has more data than fits in the response. If so, the response is sent without
+    /// waiting.
     is_behind: bool,
-    /// A partition's rate lets it go on at this time.
+    /// The earliest time at which a throttled partition may be read again.
     resumes_at: Option<Duration>,
-    /// The end of the client's `max_wait_ms`, on the broker's clock.
+    /// The time at which the client's `max_wait_ms` expires, on the broker's clock.
     deadline: Duration,
 }
 
@@ -75,7 +79,8 @@ impl Fetching {
             .retain(|_, session| now < session.used_at + UNUSED_MAX && !session.reader.topic().is_closed());
     }
 
-    /// The answer, and its share of the memory for answers.
+    /// Handles a Fetch request. Returns the encoded response and its memory reservation, which the caller
+    /// holds until the response is written.
     pub(super) async fn fetch(
         &mut self,
         context: &Context,
@@ -90,7 +95,8 @@ impl Fetching {
             return Ok((fetch::answer(header, Code::FetchSessionIdNotFound, &[]), None));
         }
         let (clock, size) = (&context.service.clock, |bytes: i32| bytes.max(0).unsigned_abs() as usize);
-        // The client renews its credentials with a request that waits behind this one.
+        // The wait ends when the credentials expire, because the client's request to renew them is queued
+        // behind this one.
         let wait_max = context.session.time_left().map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
         let deadline = clock.now() + Duration::from_millis(size(request.max_wait_ms) as u64).min(wait_max);
         let mut parts = self.parts(context, &request).await;
@@ -143,7 +149,8 @@ impl Fetching {
         Ok((fetch::answer(header, Code::None, &answers), gathered.ticket))
     }
 
-    /// Each with its session, which is opened if need be.
+    /// Returns the initial state of each partition in the request, and opens a reader for each partition that
+    /// has none.
     async fn parts(&mut self, context: &Context, request: &FetchRequestData) -> Vec<Part> {
         let mut parts = Vec::new();
         for (topic, asked) in
@@ -188,13 +195,14 @@ impl Part {
         }
     }
 
-    /// What it has gathered is answered without the error, which the next request meets again.
+    /// Stops reading this partition after an error. If batches were already collected, they are returned
+    /// without the error, and the next request hits the error again.
     fn refuse(&mut self, refusal: &Refusal) {
         tracing::debug!(
             topic = self.answer.topic.as_str(),
             partition = self.answer.index,
             reason = refusal.message,
-            "refused a fetch"
+            "could not fetch from a partition"
         );
         self.session = None;
         if self.answer.batches.is_empty() {
@@ -202,7 +210,8 @@ impl Part {
         }
     }
 
-    /// Takes what there is, in one read unless the request wants more than it has.
+    /// Adds this partition's available batches to the response. Reads once, and again only while the response
+    /// is smaller than `bytes_min`.
     async fn gather(
         &mut self,
         context: &Context,
@@ -211,10 +220,11 @@ impl Part {
     ) -> Result<(), Refusal> {
         let Some(session) = &mut self.session else { return Ok(()) };
         context.recheck(&mut session.opened, Use::Consume).await?;
-        let closed = || Refusal::new(TRY_AGAIN, "the partition was closed here");
+        let closed = || Refusal::new(TRY_AGAIN, "the partition was closed on this broker");
         let mut bounds = session.reader.bounds().ok_or_else(closed)?;
         if self.next > bounds.end.cast_signed() {
-            // The client will leave its place for this answer. A receipt may have been faster than the bounds.
+            // OFFSET_OUT_OF_RANGE makes the client reset its position, so the bounds are read again first. A
+            // produce response may have reached the client before the reader's bounds were updated.
             context.check_owned(&session.opened.topic)?;
             bounds = *session.reader.topic().index().await?.borrow();
         }
@@ -235,7 +245,7 @@ impl Part {
                         break;
                     }
                 }
-                // A batch without records moves the consumer on.
+                // An empty batch advances the consumer past the gap in the offsets.
                 Read::Gap(end) => _ = taking.add(end - 1, end, batch::build(&[], 0)),
                 Read::Wait(until) => {
                     gathered.resumes_at = Some(gathered.resumes_at.map_or(until, |at| at.min(until)));
@@ -253,7 +263,7 @@ impl Part {
     }
 }
 
-/// Adds batches to the answer for one partition.
+/// A helper that appends batches to one partition's response and updates the byte limits.
 struct Taking<'a> {
     answer: &'a mut Partition,
     next: &'a mut i64,
@@ -262,8 +272,8 @@ struct Taking<'a> {
 }
 
 impl Taking<'_> {
-    /// Adds the entries that fit, converting those of Pulsar's producers. Returns false if it stopped because the tenant has no
-    /// memory for converted entries.
+    /// Adds the entries that fit, and converts entries from Pulsar producers to Kafka batches. Returns false
+    /// if it stopped because the tenant has no memory left for converted entries.
     async fn add_entries(
         &mut self,
         mut entries: &[Entry],
@@ -276,7 +286,8 @@ impl Taking<'_> {
                 entries = &entries[1..];
                 continue;
             }
-            // An answer that has batches already does not wait: it may hold the memory that it would wait for.
+            // A response that already has batches does not wait for memory, because it may itself hold the
+            // memory that it would wait for.
             let (clock, deadline) = (&context.service.clock, self.gathered.deadline);
             let may_wait = self.gathered.bytes == 0;
             let timeout = async move {
@@ -305,10 +316,12 @@ impl Taking<'_> {
         Ok(true)
     }
 
-    /// Returns false if the batch does not fit. The partition then takes nothing more.
+    /// Appends a batch to the response. Returns false if the batch does not fit; no further batch of this
+    /// partition is then accepted.
     fn add(&mut self, first: u64, end: u64, batch: Bytes) -> bool {
         let gathered = &mut *self.gathered;
-        // The first batch of an answer is sent whatever its size, or its consumer would be stuck.
+        // The first batch of a response is sent regardless of its size, because its consumer would otherwise
+        // be stuck.
         if gathered.bytes > 0
             && (batch.len() > *self.room || gathered.bytes + batch.len() > gathered.bytes_max)
         {
@@ -328,7 +341,7 @@ impl Gathered {
         self.bytes == 0 || (room > 0 && self.bytes < self.bytes_max)
     }
 
-    /// How many bytes the next read may bring.
+    /// Reserves response memory for the next read, and returns the maximum number of bytes to read.
     fn reserve(&mut self, context: &Context, room: usize) -> usize {
         let wanted = room.min(self.bytes_max.saturating_sub(self.bytes));
         match (context.front.unsent.try_acquire(wanted), &mut self.ticket) {

@@ -20,7 +20,7 @@ enum Claim {
     Offsets,
 }
 
-/// The limits of one topic that apply to a claim.
+/// The subscription and consumer limits of one topic that apply to a join or a first commit.
 #[derive(Clone, Copy)]
 struct Limits {
     subscriptions: Option<u32>,
@@ -43,13 +43,14 @@ impl Limits {
     }
 }
 
-/// A limit that cannot be checked makes the client retry.
+/// Returns the retriable error that a client receives when a limit cannot be checked.
 fn retry(reason: impl ToString) -> Refusal {
     Refusal::new(Code::CoordinatorLoadInProgress, reason)
 }
 
 impl Context {
-    /// Admits a member to the topics with these names. Only those that it does not subscribe to yet are checked.
+    /// Checks that a member may subscribe to the named topics without exceeding their limits. Topics that the
+    /// member already subscribes to are not checked.
     pub(super) async fn admit_member(
         &self,
         coordinator: &Coordinator,
@@ -90,7 +91,7 @@ impl Context {
         let own = coordinator.usage(Some(group.clone()), topics).await?;
         for (topic, limits) in &mut limited {
             if own.contains_key(topic) {
-                // The group is a subscription of this topic already.
+                // The group already counts as a subscription of this topic.
                 limits.subscriptions = None;
             }
         }
@@ -105,8 +106,8 @@ impl Context {
             if let Some((policy, max)) = limits.exceeded(own.get(&topic).copied().unwrap_or_default(), total)
             {
                 let reason = format!("topic {topic} has reached its limit {policy} of {max}");
-                // The responses to JoinGroup and OffsetCommit have no field for the reason.
-                tracing::info!(group = group.to_string(), reason, "refused a request of a Kafka group");
+                // The reason is logged because JoinGroup and OffsetCommit responses have no field for it.
+                tracing::info!(group = group.to_string(), reason, "rejected a Kafka group request that would exceed a topic limit");
                 let code =
                     if claim == Claim::Member { Code::GroupMaxSizeReached } else { Code::PolicyViolation };
                 return Err(Refusal::new(code, reason));
@@ -115,7 +116,8 @@ impl Context {
         Ok(Admission { _lock: Some(lock) })
     }
 
-    /// Leaves out the topics that the caller may not read: it must not learn their limits.
+    /// Returns the topics that have limits, with those limits. Omits topics that the caller may not consume
+    /// from, so that their limits are not revealed.
     async fn limited_topics(
         &self,
         topics: BTreeSet<TopicName>,

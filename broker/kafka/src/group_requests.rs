@@ -1,4 +1,5 @@
-//! The requests of the classic group protocol, and those that list, describe and delete groups.
+//! Handles the requests of the classic group protocol, and the requests that list, describe and delete
+//! groups.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
@@ -30,12 +31,13 @@ use super::context::Context;
 use super::refusal::{Refusal, told};
 use crate::groups::{Coordinator, Description, GroupName, Join, Joined, MemberDescription, SyncRequest, Who};
 
-/// Kafka's are from 6 s on, which those who want a quick failover lower.
+/// The accepted range of session timeouts. Kafka's default minimum is 6 s, but operators lower it for faster
+/// failover.
 const SESSION_MS: RangeInclusive<i32> = 1_000..=1_800_000;
 
-/// Of what a member calls itself and its protocols: they are stored.
+/// Maximum length of a member's client id, instance id and protocol names, all of which are stored.
 pub(super) const NAME_BYTES_MAX: usize = 255;
-/// An id that [`Context::member_id`] has made is shorter than this.
+/// Maximum length of a member id in JoinGroup. Every id that [`Context::member_id`] generates is shorter.
 const MEMBER_ID_BYTES_MAX: usize = 2 * NAME_BYTES_MAX;
 const PROTOCOLS_MAX: usize = 32;
 
@@ -43,7 +45,8 @@ pub(super) fn who(member: &Text, instance: Option<&Text>, generation: i32) -> Wh
     Who { member: member.to_string(), instance: instance.map(ToString::to_string), generation }
 }
 
-/// As in Kafka, the group with the empty id can hold offsets but cannot have members.
+/// Returns the group id, or an error if it is empty. As in Kafka, the group with the empty id can hold
+/// offsets but cannot have members.
 pub(super) fn non_empty(group_id: &Text) -> Result<&str, Refusal> {
     let id = Some(group_id.as_str()).filter(|id| !id.is_empty());
     id.ok_or_else(|| Refusal::new(Code::InvalidGroupId, "the group id must not be empty"))
@@ -53,13 +56,13 @@ pub(super) fn millis(ms: i32) -> Option<Duration> {
     u64::try_from(ms).ok().map(Duration::from_millis)
 }
 
-/// The beginning of a client's name.
+/// Returns the client id from the request header, truncated to `NAME_BYTES_MAX`.
 pub(super) fn client_id(header: &Header) -> String {
     let name = header.client_id.as_str();
     name[..name.floor_char_boundary(NAME_BYTES_MAX)].into()
 }
 
-/// Each once: a short name may ask for a large answer.
+/// Removes duplicate names, because repeating a short name could otherwise cause a very large response.
 pub(super) fn distinct(mut names: Vec<Text>) -> Vec<Text> {
     let mut seen = HashSet::new();
     names.retain(|name| seen.insert(name.clone()));
@@ -67,12 +70,13 @@ pub(super) fn distinct(mut names: Vec<Text>) -> Vec<Text> {
 }
 
 impl Context {
-    /// As Kafka shows it.
+    /// Returns the client's host in Kafka's format, such as `/10.0.0.1`.
     pub(super) fn host(&self) -> String {
         format!("/{}", self.link.peer.rsplit_once(':').map_or("", |(host, _)| host))
     }
 
-    /// Clients know an id of their own by its beginning.
+    /// Generates a random member id that starts with `prefix`. Clients recognize their own member ids by this
+    /// prefix.
     pub(super) fn member_id(&self, beginning: &str) -> String {
         format!("{beginning}-{}", self.service.random.alphanumeric(22))
     }
@@ -150,7 +154,7 @@ impl Context {
             session,
             rebalance: millis(request.rebalance_timeout_ms).unwrap_or(session),
             protocol_type: request.protocol_type.to_string(),
-            // Copied: a part of a read buffer keeps all of it.
+            // The metadata is copied, because a slice would keep the whole read buffer alive.
             protocols: request
                 .protocols
                 .iter()
@@ -166,7 +170,8 @@ impl Context {
         let admission = self.admit_member(&coordinator, &group, &join.who, &join.topic_names()).await;
         let is_refused = admission.as_ref().is_err_and(|refusal| refusal.code == Code::GroupMaxSizeReached);
         if is_refused && !join.who.member.is_empty() {
-            // Otherwise the rebalance would wait for this member id until its session ends.
+            // The rejected member is removed. Otherwise the rebalance would wait for this member id until its
+            // session expires.
             coordinator.leave(group.clone(), vec![join.who.clone()]).await?;
         }
         Ok(coordinator.join(group, join, admission?).await?)
@@ -198,7 +203,7 @@ impl Context {
                 assignment: synced.assignment,
                 ..Default::default()
             },
-            // Clients do not expect that code here.
+            // Clients do not expect COORDINATOR_LOAD_IN_PROGRESS in a SyncGroup response.
             Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => {
                 SyncGroupResponseData { error_code: Code::RebalanceInProgress.code(), ..Default::default() }
             }
@@ -213,7 +218,8 @@ impl Context {
                 let who = who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
                 self.classic_heartbeat(&coordinator, group, who).await
             }
-            // Its session begins anew once the group is read.
+            // The heartbeat succeeds, because the member's session restarts once the coordinator has loaded
+            // the group.
             Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => Ok(()),
             Err(refusal) => Err(refusal),
         };
@@ -273,12 +279,14 @@ impl Context {
         }
     }
 
-    /// Of a group that speaks the classic protocol, or of one that does not.
+    /// Describes a group. Returns GROUP_ID_NOT_FOUND unless the group uses the protocol that `is_classic`
+    /// selects.
     pub(super) async fn description(&self, name: &str, is_classic: bool) -> Result<Description, Refusal> {
         let (coordinator, group) = self.coordinator(name).await?;
         match coordinator.describe(group).await? {
             description if description.is_classic == is_classic => Ok(description),
-            _ => Err(Refusal::new(Code::GroupIdNotFound, format!("group {name} speaks the other protocol"))),
+            _ => Err(Refusal::new(Code::GroupIdNotFound, format!("group {name} uses a different group protocol (classic or consumer) than this request \
+                 describes"))),
         }
     }
 
@@ -319,7 +327,8 @@ impl Context {
         DescribeGroupsResponseData { groups, ..Default::default() }
     }
 
-    /// Those of the connection's namespace that this broker coordinates: clients ask every broker.
+    /// Lists the groups in the connection's namespace that this broker coordinates. Clients send ListGroups
+    /// to every broker.
     pub(super) async fn list_groups(
         &self,
         request: ListGroupsRequestData,

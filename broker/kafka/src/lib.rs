@@ -1,9 +1,12 @@
-//! Kafka's protocol, server side: one task for each connection, which answers in the order of the requests.
+//! Implements the server side of the Kafka protocol. Each connection has one task, which sends responses in
+//! request order.
 //!
-//! The service's accept loop calls it. It turns requests into calls of topics, which it reads and writes by index, and of the
-//! coordinators of groups. It must never know how entries are stored, nor anything of Pulsar's commands.
+//! The broker's accept loop calls this crate. The crate turns requests into calls to topics, which it reads
+//! and writes by message index, and to group coordinators. It must never depend on how entries are stored, or
+//! on Pulsar commands.
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 mod commits;
 mod configs;
@@ -39,18 +42,19 @@ use nodes::Node;
 pub use registration::KafkaProtocol;
 use state::Kafka;
 
-/// Partitions, topics or groups that one request may name, and partitions that one connection may have open.
+/// Maximum number of partitions, topics or groups in one request, and maximum number of open partitions per
+/// connection.
 const NAMED_MAX: usize = 10_000;
 
-/// What all connections of Kafka's clients share.
+/// The Kafka protocol handler. Holds the state that all Kafka connections of a broker share.
 pub(crate) struct Front {
     service: Arc<BrokerService>,
     kafka: Kafka,
     config: KafkaConfig,
     node: Node,
-    /// Those that this broker may still give out.
+    /// Unused producer ids from this broker's current block.
     producer_ids: tokio::sync::Mutex<Range<i64>>,
-    /// The budget for fetched batches that are being sent.
+    /// The memory budget for fetched batches that have not been written to their clients yet.
     unsent: ByteBudget,
 }
 

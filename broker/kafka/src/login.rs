@@ -1,4 +1,5 @@
-//! The login of one Kafka connection: SaslHandshake, SaslAuthenticate, and the [`Session`] that they lead to.
+//! Authenticates one Kafka connection: handles SaslHandshake and SaslAuthenticate, and creates the
+//! [`Session`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +23,16 @@ use super::context::Context;
 use super::refusal::{Refusal, told};
 use super::sasl::{Claim, MECHANISMS, Mechanism};
 
-/// Clients convert the lifetime of a session to nanoseconds, which must not overflow.
+/// Maximum session lifetime that is reported to a client. Clients convert the lifetime to nanoseconds, which
+/// must not overflow.
 const LIFETIME_MS_MAX: u128 = 1 << 40;
 
 pub(super) struct Authentication {
     front: Arc<Front>,
     link: Link,
-    /// Closes the connection.
+    /// The signal that closes the connection.
     closed: Signal,
-    /// Counts the requests that the end of the session must not interrupt.
+    /// The requests in progress that the expiry of the session must not interrupt.
     uninterruptible: Gate,
     handshake: Option<Handshake>,
     context: Option<Arc<Context>>,
@@ -38,14 +40,15 @@ pub(super) struct Authentication {
 
 struct Handshake {
     mechanism: Mechanism,
-    /// After version 0 of SaslHandshake, the SASL message is a frame without a header.
+    /// Whether the SASL message arrives as a frame without a request header, as it does after SaslHandshake
+    /// version 0.
     is_bare: bool,
 }
 
 enum LoginError {
     Refused(String),
-    /// The credentials cannot be verified now. Clients treat every error code of SaslAuthenticate as a refusal, but they retry
-    /// if the connection closes without a response.
+    /// The credentials cannot be verified at the moment. Clients treat every SaslAuthenticate error code as
+    /// final, but they retry if the connection closes without a response.
     Unavailable(Rejected),
 }
 
@@ -68,24 +71,27 @@ impl From<LoginError> for End {
 }
 
 impl Authentication {
-    /// Gives `closed` when the session ends.
+    /// Creates the state of a connection that has not logged in yet. `closed` is signalled when the session
+    /// ends.
     pub(super) fn new(front: Arc<Front>, link: Link, closed: Signal) -> Self {
         Self { front, link, closed, uninterruptible: Gate::new(), handshake: None, context: None }
     }
 
-    /// Returns the context for a request. A client that has not used SASL is identified by its certificate, or is anonymous.
+    /// Returns the context for a request. A client that has not used SASL is identified by its certificate,
+    /// or is anonymous.
     pub(super) async fn context(&mut self) -> Result<Arc<Context>, End> {
         if self.context.is_none() {
             Box::pin(self.login(Claim::default())).await?;
         }
-        let context = self.context.as_ref().expect("the login has succeeded");
+        let context = self.context.as_ref().expect("a successful login sets the context");
         if context.session.time_left() == Some(Duration::ZERO) {
-            return Err(End::Refused("its credentials have expired or were removed".into()));
+            return Err(End::Refused("the client's credentials have expired or were removed".into()));
         }
         Ok(Arc::clone(context))
     }
 
-    /// The end of the session does not close the connection while the guard is held, so that no change is left half done.
+    /// Returns a guard that keeps an expired session from closing the connection, so that no change is left
+    /// half done.
     pub(super) fn defer_close(&self) -> GateGuard {
         self.uninterruptible.enter()
     }
@@ -157,7 +163,7 @@ impl Authentication {
         self.login(mechanism.read(message).map_err(LoginError::Refused)?).await
     }
 
-    /// A second login renews the credentials of the first.
+    /// Logs the client in or, if it already has a session, renews the session's credentials.
     async fn login(&mut self, Claim { credentials, namespace }: Claim) -> Result<(), LoginError> {
         let login = Login { credentials, original: None };
         let namespace = namespace.unwrap_or_else(|| self.front.config.namespace.clone());

@@ -1,4 +1,5 @@
-//! Metadata, DescribeCluster and FindCoordinator: which brokers there are, and which of them serves what.
+//! Handles Metadata, DescribeCluster and FindCoordinator, which report the brokers, the partition leaders and
+//! the group coordinators.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use super::nodes::Dialled;
 use super::refusal::{Refusal, told};
 use super::state::{Described, shard_topic};
 
-/// A topic that was asked for, with the name to answer under.
+/// The lookup result for one requested topic: the name for the response, the topic id, and the description or
+/// error.
 type Found = (Option<Text>, u128, Result<Described, Refusal>);
 
 impl Context {
@@ -48,7 +50,8 @@ impl Context {
                     .into_iter()
                     .map(|topic| (Some(text(self.spelled(&topic.name))), topic.id, Ok(topic)))
                     .collect(),
-                // Without brokers clients keep what they know: an empty list would tell them that all topics are gone.
+                // Clients ignore a response without brokers and keep their cached metadata. A normal response
+                // with no topics would mean that all topics were deleted.
                 Err(_) => return MetadataResponseData::default(),
             },
         };
@@ -73,7 +76,7 @@ impl Context {
             let described = described.map_err(|refusal| refusal.again_as(Code::LeaderNotAvailable));
             MetadataResponseTopic {
                 error_code: told(&described).0,
-                // Only from version 12 on may a topic be without one.
+                // The topic name may be null only from version 12 on.
                 name: name.or((header.version < 12).then(Text::default)),
                 topic_id: uuid(described.as_ref().map_or(id, |topic| topic.id)),
                 partitions: (0..described.map_or(0, |topic| topic.partitions())).map(partition).collect(),
@@ -90,7 +93,7 @@ impl Context {
             topics: found.into_iter().map(topic).collect(),
             brokers: nodes.values().map(broker).collect(),
             cluster_id: Some(text(&self.service.config.cluster)),
-            // Every broker does what a controller does.
+            // Every broker accepts the requests that Kafka sends to its controller.
             controller_id: self.front.node.id,
             ..Default::default()
         }
@@ -111,7 +114,8 @@ impl Context {
         (Some(name), id, described)
     }
 
-    /// Among the topics of the connection's namespace, and those that were named at this broker.
+    /// Finds a topic by id. Searches the connection's namespace, and the topics that any client has named on
+    /// this broker.
     pub(super) async fn by_id(&self, id: u128, to: Use) -> Result<Described, Refusal> {
         if self.front.kafka.topic_of_id(id).is_none() {
             self.all_topics().await?;
@@ -124,7 +128,8 @@ impl Context {
         }
     }
 
-    /// Of the connection's namespace; none for who may not list it.
+    /// Returns all topics in the connection's namespace, or an empty list if the caller has no permission to
+    /// list them.
     pub(super) async fn all_topics(&self) -> Result<Vec<Described>, Refusal> {
         match self
             .check(
@@ -145,7 +150,8 @@ impl Context {
             String::from_utf8_lossy(&names).lines().filter_map(|name| name.parse::<TopicName>().ok()),
         );
         let describe = |topic: TopicName| async move {
-            // Pulsar's system topics are hidden, but their names are valid in Kafka. Only Kafka's requests store `configs`.
+            // Pulsar's system topics are hidden, but a Kafka client may create a topic with such a name. Such
+            // a topic has `configs`, which only Kafka requests store.
             if is_system(&topic) {
                 let own = self.service.policies.own(&topic).await?;
                 if own.get(OWN_PROPERTY).is_none_or(|own| own.get("configs").is_none()) {
@@ -226,10 +232,10 @@ impl Context {
     async fn coordinating(&self, key: &str, kind: i8) -> Result<Dialled, Refusal> {
         const OF_GROUP: i8 = 0;
         if kind != OF_GROUP {
-            // Clients would try any other code again until their time is over.
+            // Clients would retry on any other error code until they time out.
             return Err(Refusal::new(
                 Code::TransactionalIdAuthorizationFailed,
-                "transactions are not part of Magnetar; set no transactional.id",
+                "Magnetar does not support transactions; do not set transactional.id",
             ));
         }
         let topic = shard_topic(self.group(key).await?.shard());

@@ -1,4 +1,5 @@
-//! Brokers as Kafka's clients know them: a number, and an address for each listener.
+//! Represents brokers as Kafka nodes, each with a node id and an address per listener, and finds the owners
+//! of partitions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,26 +14,28 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 
-/// The number of each address that a broker ever had, and the counter that gives the next one.
+/// The metadata key prefix under which the node id of every past and present broker address is stored.
 const NUMBERS: &str = "/magnetar/kafka/nodes";
 const COUNTER: &str = "/counters/kafka-node";
 
-/// Among the protocols of a broker's registration.
+/// The key of the Kafka node among the protocols in a broker's registration.
 const PROTOCOL: &str = "magnetar-kafka";
 
-/// For a bundle that changes hands. Then its partitions have no leader, and clients ask again.
+/// Timeout for finding the owner of a bundle that is moving. After the timeout its partitions are reported
+/// without a leader, and clients retry.
 const PATIENCE: Duration = Duration::from_secs(1);
 const BUNDLES_AT_A_TIME: usize = 64;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Node {
     pub(super) id: i32,
-    /// Host and port, without and with TLS.
+    /// The advertised host and port of the plaintext listener (index 0) and of the TLS listener (index 1).
     addresses: [Option<(String, u16)>; 2],
 }
 
 impl Node {
-    /// A broker has the same number at each start with the same address.
+    /// Looks up or allocates this broker's node id. A broker that restarts with the same address gets the
+    /// same id.
     pub(crate) async fn register(
         config: &BrokerConfig,
         metadata: &SharedMetadata,
@@ -63,13 +66,13 @@ impl Node {
         Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
     }
 
-    /// For the broker's registration.
+    /// Returns the key and the JSON value that publish this node in the broker's registration.
     pub(crate) fn announcement(&self) -> (String, String) {
         (PROTOCOL.into(), serde_json::json!(self).to_string())
     }
 }
 
-/// A broker as one client can dial it.
+/// A broker's node id, with the host and port that one client can connect to.
 #[derive(Clone, Debug)]
 pub(super) struct Dialled {
     pub(super) id: i32,
@@ -78,13 +81,14 @@ pub(super) struct Dialled {
 }
 
 impl Context {
-    /// The one that this connection came by, as Kafka's settings spell it.
+    /// Returns the listener that accepted this connection, in the format of Kafka's `advertised.listeners`.
     pub(super) fn listener(&self) -> String {
         let name = if self.link.is_encrypted { "SSL" } else { "PLAINTEXT" };
         format!("{name}://{}", self.front.node.address(self.link.is_encrypted).unwrap_or_default())
     }
 
-    /// The brokers that have a listener like this connection's, by their HTTP address.
+    /// Returns the brokers that have the same kind of listener (plaintext or TLS) as this connection, keyed
+    /// by their HTTP URL.
     pub(super) fn nodes(&self) -> BTreeMap<String, Dialled> {
         let registered =
             self.service.cluster.as_ref().map(|cluster| cluster.directory().now()).unwrap_or_default();
@@ -104,11 +108,12 @@ impl Context {
             .collect()
     }
 
-    /// For each topic the HTTP address of the broker that serves it now, if one does. Bundles without an owner get one.
+    /// Returns, for each topic, the HTTP URL of the broker that serves it, or `None` if there is none.
+    /// Unowned bundles are assigned an owner.
     pub(super) async fn owners(&self, topics: Vec<TopicName>) -> Vec<Option<Arc<str>>> {
         let (service, own) = (&self.service, Arc::<str>::from(&*self.service.advertised.http_url));
         let Some(cluster) = &service.cluster else { return vec![Some(own); topics.len()] };
-        // One topic of each bundle is looked up.
+        // Only one topic per bundle is looked up.
         let (mut cuts, mut asked, mut bundles) = (HashMap::new(), HashMap::new(), Vec::new());
         for topic in &topics {
             let namespace = topic.namespace();
@@ -130,7 +135,8 @@ impl Context {
         let look_up = |(bundle, topic)| {
             let service = Arc::clone(service);
             async move {
-                // A claim that has begun goes on.
+                // The lookup runs in its own task, so that the timeout does not cancel the acquisition of a
+                // bundle.
                 let serving = tokio::spawn(async move { service.serving(&topic).await });
                 let owner = tokio::time::timeout(PATIENCE, serving).await.ok().and_then(Result::ok).flatten();
                 (bundle, owner.map(|owner| Arc::from(owner.http_url)))

@@ -1,4 +1,5 @@
-//! ListOffsets and DeleteRecords: where a partition begins and ends, and where a time is.
+//! Handles ListOffsets, which finds a partition's first offset, end offset or the offset at a timestamp, and
+//! DeleteRecords.
 
 use std::time::Duration;
 
@@ -20,16 +21,17 @@ use super::context::{Context, Opened, Use};
 use super::refusal::{Refusal, TRY_AGAIN, told};
 use super::settings;
 
-/// In place of a time.
+/// Special values of the timestamp in a ListOffsets request.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const LARGEST_TIME: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 
-/// For a search by time, which may have to read far where times are in no order.
+/// Timeout for a search by timestamp, which may have to read many entries if their timestamps are out of
+/// order.
 const SEARCH_MAX: Duration = Duration::from_secs(20);
 
-/// An offset or a time that there is not.
+/// The value that a response carries for a missing offset or timestamp.
 const NONE: i64 = -1;
 
 impl Context {
@@ -60,7 +62,8 @@ impl Context {
         ListOffsetsResponseData { topics, ..Default::default() }
     }
 
-    /// An offset, with the time of its message if that was searched for.
+    /// Resolves one ListOffsets query. Returns the offset and, for a search by timestamp, the timestamp of
+    /// the record that was found.
     async fn offset(&self, name: &str, number: i32, time: i64) -> Result<(i64, i64), Refusal> {
         let to = if time >= 0 || time == LARGEST_TIME { Use::Consume } else { Use::See };
         let mut reader = self
@@ -91,7 +94,7 @@ impl Context {
                 let delete = self.open(name, partition_index, Use::Administer, |opened| {
                     self.delete_before(opened, asked.offset)
                 });
-                // A client is sent on to the next leader by the code that it knows for that.
+                // NOT_LEADER_OR_FOLLOWER makes the client find the new leader and retry there.
                 let start =
                     self.audited("DeleteRecords", name, delete).await.map_err(|refusal| match refusal.code {
                         Code::RequestTimedOut => Refusal { code: TRY_AGAIN, ..refusal },
@@ -109,7 +112,7 @@ impl Context {
         DeleteRecordsResponseData { topics, ..Default::default() }
     }
 
-    /// Returns the new start offset.
+    /// Deletes the partition's records before `offset`, and returns the new start offset.
     async fn delete_before(&self, opened: Opened, offset: i64) -> Result<i64, Refusal> {
         let (own, _) = self.policies_of(&opened.topic.whole()).await?;
         if !settings::allows_deleting_records(&settings::stored(&own)) {

@@ -1,4 +1,5 @@
-//! Produce: a connection is a producer of each partition that it writes to, and its requests are answered in order.
+//! Handles Produce and InitProducerId. A connection attaches one producer to each partition that it writes
+//! to, and responses are sent in request order.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -26,20 +27,21 @@ use super::context::{Context, Opened, Use};
 use super::refusal::{Refusal, TRY_AGAIN, told};
 use super::settings::ForProducers;
 
-/// Batches of a connection that wait for their answer before no more is read.
+/// Maximum number of batches per connection that await a response. At this limit the connection stops reading
+/// requests.
 const PENDING_MAX: u64 = 1_000;
 
-/// A connection leaves a partition that it has not written to for so long.
+/// Timeout after which a connection closes its producer on a partition that it has not written to.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
-/// What a client has sent ahead of a refused batch arrives within this time.
+/// Time within which the batches that a client pipelined behind a rejected batch are expected to arrive.
 const FOLLOWERS_TIME: Duration = Duration::from_secs(5);
 
-/// A broker takes so many producer ids at a time.
+/// Number of producer ids that a broker reserves at a time.
 const IDS: u64 = 1_000;
 const IDS_COUNTER: &str = "/counters/kafka-producer";
 
-/// A topic as the client spells it, and a partition's number.
+/// A topic name as the client wrote it, and a partition number.
 type Key = (Text, i32);
 
 struct Session {
@@ -52,7 +54,7 @@ struct Session {
     used_at: Duration,
 }
 
-/// A request that is not answered yet. Its batches are numbered from `first` on.
+/// A Produce request that awaits its response. Its batches are numbered consecutively, starting at `first`.
 struct Pending {
     header: Header,
     wants_answer: bool,
@@ -72,7 +74,8 @@ struct Slot {
 pub(super) struct Producing {
     /// The client's address.
     peer: String,
-    /// The producers of all sessions report here. A batch's tag is its number.
+    /// The channel on which the producers of all partitions report results. The tag of a result is the
+    /// batch's number.
     sender: mpsc::UnboundedSender<ProducerEvent>,
     events: mpsc::UnboundedReceiver<ProducerEvent>,
     sessions: HashMap<Key, Session>,
@@ -80,13 +83,14 @@ pub(super) struct Producing {
 
     next_session: u64,
     next_batch: u64,
-    /// A producer's first batch that has to be sent again, and when that was found. A partition does not know the producer yet,
-    /// and would take the batches behind it out of order.
+    /// For each partition, the sequence of an idempotent producer's first batch that failed and must be
+    /// resent, and the time of the failure. The partition has no state for that producer yet, so it would
+    /// accept the later batches out of order.
     unbegun: HashMap<Key, (Sequence, Duration)>,
     now: Duration,
 }
 
-/// In memory of its own: a part of a frame keeps all of it.
+/// Returns a copy of the key in its own allocation, because a slice would keep the whole request frame alive.
 pub(super) fn owned((topic, number): &Key) -> Key {
     (text(topic.as_str()), *number)
 }
@@ -103,7 +107,8 @@ impl Producing {
             || self.pending.front().is_some_and(|first| self.next_batch - first.first >= PENDING_MAX)
     }
 
-    /// Hands each batch to its topic, or refuses it. Waits while there is no room for one.
+    /// Sends each batch of the request to its topic, or records why it was rejected. Waits while a topic has
+    /// no capacity for the batch.
     pub(super) async fn produce(&mut self, context: &Context, header: Header, request: Produce) {
         self.now = context.service.clock.now();
         self.hear_rest();
@@ -125,7 +130,7 @@ impl Producing {
             let mut slot = Slot { key, sequence, start: -1, append_time_ms: -1, outcome: None };
             let sent = match unopened.get(&slot.key) {
                 _ if !(-1..=1).contains(&request.acks) => {
-                    Err(Refusal::new(Code::InvalidRequiredAcks, "acks is -1, 0 or 1"))
+                    Err(Refusal::new(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1"))
                 }
                 Some(refusal) => Err(refusal.clone()),
                 None => self.publish(context, &mut slot, partition.batch).await,
@@ -139,19 +144,21 @@ impl Producing {
         self.pending.push_back(pending);
     }
 
-    /// Gives the reasons of those that could not be opened.
+    /// Opens a producer on each of the `missing` partitions. Returns the errors of the partitions that could
+    /// not be opened.
     async fn open(&mut self, context: &Context, missing: HashSet<Key>) -> HashMap<Key, Refusal> {
         if self.sessions.len() + missing.len() > NAMED_MAX {
             let full = Refusal::new(
                 TRY_AGAIN,
-                format!("a connection may write to {NAMED_MAX} partitions within a minute"),
+                format!("a connection may write to at most {NAMED_MAX} partitions within one minute"),
             );
             return missing.into_iter().map(|key| (key, full.clone())).collect();
         }
         let (peer, sender, now) = (&self.peer, &self.sender, self.now);
         let open = |(key, id): (Key, u64)| async move {
             let enter = |opened: Opened| async move {
-                // A topic that refuses Kafka's producers is not indexed for them.
+                // The schema is checked first, so that a topic that rejects Kafka producers is not indexed
+                // needlessly.
                 context.service.producer_schema(&opened.topic, None).await?;
                 let settings = context.for_producers(&opened.topic).await?;
                 let bounds = opened.handle.index().await?;
@@ -191,14 +198,15 @@ impl Producing {
         let session = self
             .sessions
             .get_mut(&slot.key)
-            .expect("it was opened, and only `hear` and `on_tick` take sessions away");
+            .expect("the session was opened for this request, and only `receive_events` and `on_tick` remove \
+                 sessions");
         if context.recheck(&mut session.opened, Use::Produce).await? {
             session.settings = context.for_producers(&session.opened.topic).await.unwrap_or(session.settings);
         }
         let ForProducers { batch_bytes_max, needs_keys, has_append_time } = session.settings;
         if batch.len() > batch_bytes_max {
             let reason = format!(
-                "a batch of {} bytes is larger than the topic's max.message.bytes, {batch_bytes_max}",
+                "a batch of {} bytes exceeds the topic's max.message.bytes of {batch_bytes_max}",
                 batch.len()
             );
             return Err(Refusal::new(Code::MessageTooLarge, reason));
@@ -207,7 +215,7 @@ impl Producing {
         batch = session.converter.check_records(header, batch, needs_keys).await??;
         if let Some((sequence, (first, _))) = header.sequence.zip(self.unbegun.get(&slot.key)) {
             if sequence.first > 0 && (Sequence { first: 0, ..sequence }) == *first {
-                return Err(Refusal::new(TRY_AGAIN, "the producer's first batch has to come first"));
+                return Err(Refusal::new(TRY_AGAIN, "the producer's first batch failed and must be resent before its later batches"));
             }
             self.unbegun.remove(&slot.key);
         }
@@ -221,9 +229,9 @@ impl Producing {
         Ok(())
     }
 
-    /// Waits until a producer has reported something. Cancel-safe.
+    /// Waits for at least one producer event, and applies all events that are queued. Cancel-safe.
     pub(super) async fn hear(&mut self) {
-        let event = self.events.recv().await.expect("the sender is kept beside the receiver");
+        let event = self.events.recv().await.expect("`self` holds a sender, so the channel stays open");
         self.on_event(event);
         self.hear_rest();
     }
@@ -241,7 +249,7 @@ impl Producing {
                 return self.sessions.retain(|_, session| session.id != producer);
             }
         };
-        // It may have been answered already, for want of time.
+        // The request may have timed out, in which case its response was already sent.
         let request = self.pending.partition_point(|pending| pending.first <= number).checked_sub(1);
         let slot = request
             .map(|at| &mut self.pending[at])
@@ -249,7 +257,7 @@ impl Producing {
         let Some(slot) = slot else { return };
         match result {
             Ok(stored) => {
-                _ = slot.outcome.get_or_insert(Ok(stored.index.expect("only indexed topics take batches")))
+                _ = slot.outcome.get_or_insert(Ok(stored.index.expect("only indexed topics accept Kafka batches, so a stored batch has an index")))
             }
             Err(error @ ClientError::Detached) => slot.refuse(error.into(), &mut self.unbegun, self.now),
             Err(error) => _ = slot.outcome.get_or_insert(Err(error.into())),
@@ -266,7 +274,7 @@ impl Producing {
             .flat_map(|pending| &mut pending.slots)
         {
             slot.outcome.get_or_insert_with(|| {
-                Err(Refusal::new(Code::RequestTimedOut, "the batch is not stored yet, and may still be"))
+                Err(Refusal::new(Code::RequestTimedOut, "the request timed out before the batch was stored; the batch may still be stored later"))
             });
         }
         if self.pending.is_empty() {
@@ -274,13 +282,15 @@ impl Producing {
         }
     }
 
-    /// Appends the answers that are due, and tells whether requests are left.
+    /// Appends the responses of the completed requests to `out`, in request order. Returns whether any
+    /// requests are still pending.
     pub(super) fn answer(&mut self, out: &mut BytesMut) -> Result<bool, End> {
         while let Some(pending) =
             self.pending.pop_front_if(|pending| pending.slots.iter().all(|slot| slot.outcome.is_some()))
         {
             if !pending.wants_answer {
-                // The end of its connection is all that such a producer can be told.
+                // With `acks=0` there is no response, so closing the connection is the only way to report an
+                // error.
                 match pending.slots.into_iter().find_map(|slot| slot.outcome?.err()) {
                     Some(refusal) => return Err(End::Refused(refusal.message)),
                     None => continue,
@@ -309,7 +319,7 @@ impl Slot {
     }
 
     fn response(&self) -> PartitionProduceResponse {
-        let outcome = self.outcome.as_ref().expect("all have one");
+        let outcome = self.outcome.as_ref().expect("a response is built only when every batch has an outcome");
         let (error_code, error_message) = told(outcome);
         PartitionProduceResponse {
             index: self.key.1,
@@ -324,7 +334,7 @@ impl Slot {
 }
 
 impl Context {
-    /// Every idempotent producer gets an id of its own, also one that asks again.
+    /// Handles InitProducerId. Every request gets a new producer id, even if the producer already has one.
     pub(super) async fn init_producer_id(
         &self,
         request: InitProducerIdRequestData,
@@ -346,7 +356,7 @@ impl Context {
             *ids = (block * IDS).cast_signed()..((block + 1) * IDS).cast_signed();
         }
         InitProducerIdResponseData {
-            producer_id: ids.next().expect("a block is not empty"),
+            producer_id: ids.next().expect("an exhausted block of producer ids was replaced above"),
             ..Default::default()
         }
     }

@@ -1,4 +1,4 @@
-//! How the broker's errors appear to Kafka's clients: one mapping for each kind of error.
+//! Maps each of the broker's error types to a Kafka error code and message.
 
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
@@ -8,16 +8,18 @@ use magnetar_broker_topic::{SequenceError, TopicError};
 use magnetar_proto::kafka::batch::BatchError;
 use magnetar_proto::kafka::{Code, Text, text};
 
-/// What may work soon, here or elsewhere. It is the one code that all clients try again with every kind of request.
+/// The error code for failures that a retry on this or another broker may fix. It is the only code that all
+/// clients retry for every kind of request.
 pub(super) const TRY_AGAIN: Code = Code::NotLeaderOrFollower;
 
-/// A string of the older encoding has 32 KiB at most, and a message may repeat what a client has sent.
+/// Maximum length of an error message. A string in Kafka's older encoding is limited to 32 KiB, and a message
+/// may quote the client's input.
 const MESSAGE_BYTES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) code: Code,
-    /// Not every answer has room for it.
+    /// The error message. Some response types have no field for it.
     pub(super) message: String,
 }
 
@@ -28,13 +30,14 @@ impl Refusal {
         Refusal { code, message }
     }
 
-    /// With the code that this kind of request has for trying again.
+    /// Replaces the generic retriable code with `code`, the retriable code for this kind of request. Other
+    /// errors are unchanged.
     pub(super) fn again_as(self, code: Code) -> Self {
         if self.code == TRY_AGAIN { Refusal { code, ..self } } else { self }
     }
 }
 
-/// The code and the message of an answer.
+/// Returns the `error_code` and `error_message` fields of the response for `outcome`.
 pub(super) fn told<T>(outcome: &Result<T, Refusal>) -> (i16, Option<Text>) {
     match outcome {
         Ok(_) => (Code::None.code(), None),
@@ -62,7 +65,7 @@ impl From<TopicError> for Refusal {
         let code = match &error {
             TopicError::NotReady(_) | TopicError::Metadata(_) | TopicError::InUse(_) => TRY_AGAIN,
             TopicError::Persistence(_) => Code::KafkaStorageError,
-            // Producers wait, and try again.
+            // Producers back off and retry on this code.
             TopicError::BacklogFull { hold: true, .. } => Code::NotEnoughReplicas,
             TopicError::NotFound => Code::UnknownTopicOrPartition,
             TopicError::Sequence(SequenceError::OutOfOrder { .. }) => Code::OutOfOrderSequenceNumber,

@@ -1,4 +1,4 @@
-//! Registers Kafka's protocol with a broker: its ports, its connections and its groups.
+//! Registers the Kafka protocol with a broker: its ports, its connection handler and its consumer groups.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -25,11 +25,11 @@ use super::state::{Described, Kafka, State};
 use super::{Front, connection};
 use crate::groups::{Committed, Description, GroupName, Partition};
 
-/// Kafka's protocol on one broker.
+/// The Kafka protocol implementation of one broker.
 #[derive(Default)]
 pub struct KafkaProtocol {
     state: Arc<State>,
-    /// The node is set by `register`.
+    /// This broker's Kafka node id and addresses. Set by `register`.
     node: OnceLock<Node>,
 }
 
@@ -49,7 +49,7 @@ fn configured_port(config: &BrokerConfig, transport: Transport) -> Option<&Kafka
     }
 }
 
-/// Returns the host and port that clients are told to connect to.
+/// Returns the host and port that are advertised to clients for this transport.
 fn advertised(config: &BrokerConfig, bound: &[Port], transport: Transport) -> Option<(String, u16)> {
     let bound = bound.iter().find(|port| port.transport == transport)?;
     let advertise = configured_port(config, transport)?.advertise.as_ref();
@@ -119,20 +119,20 @@ impl ConnectionHandler for Front {
 }
 
 impl Greeting for KafkaProtocol {
-    /// Clients start with a length and then ApiVersions in some version.
+    /// Returns whether the bytes start an ApiVersions request of any version, which Kafka clients send first.
     fn matches(&self, first_bytes: &[u8]) -> bool {
         matches!(first_bytes, [0, 0, _, _, 0, 18, 0, _, ..])
     }
 
     fn clients(&self, is_tls: bool) -> &'static str {
-        if is_tls { "Kafka's clients with TLS" } else { "Kafka's clients" }
+        if is_tls { "Kafka clients with TLS" } else { "Kafka clients" }
     }
 
     fn right_port(&self, _broker: &Owner) -> String {
-        "Kafka's clients use the port that --kafka-port names, which is off by default".to_owned()
+        "Kafka clients must use the port set by --kafka-port, which is disabled by default".to_owned()
     }
 
-    /// A client would read any text as the length of a frame.
+    /// Returns no bytes, because a Kafka client would misread any text as the length of a frame.
     fn encode_error(&self, _reason: String) -> Vec<u8> {
         Vec::new()
     }
@@ -215,7 +215,8 @@ async fn groups_of_topic(kafka: Kafka, topic: &TopicName) -> Result<Option<Topic
     Ok(Some(TopicGroups { local, other_brokers, partitions }))
 }
 
-/// Offsets that were committed for an earlier topic of the same name are left out.
+/// Returns the committed offsets on a topic, or on its partition `only`. Omits offsets that were committed
+/// for an earlier topic of the same name.
 fn offsets_in<'a>(
     offsets: &'a BTreeMap<Partition, Committed>,
     topic: &'a Described,

@@ -1,4 +1,5 @@
-//! Which handler serves which request, of those that need nothing of their connection but its [`Context`].
+//! Routes requests to their handlers. Covers the requests that need no connection state other than the
+//! [`Context`].
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::kafka::Api;
@@ -10,14 +11,15 @@ use super::connection::End;
 use super::context::Context;
 
 impl Context {
-    /// Appends the answer.
+    /// Decodes and handles a request, and appends the encoded response to `out`.
     pub(super) async fn answer(
         &self,
         header: &Header,
         mut body: Bytes,
         out: &mut BytesMut,
     ) -> Result<(), End> {
-        /// A row is `API: type => handler`, and for a request with lists: `, |request| how much it names`.
+        /// Generates the dispatch from rows of the form `API: type => handler`. A request with lists adds
+        /// `, |request| count`, and the count is checked against `NAMED_MAX`.
         macro_rules! serve {
             ($($api:ident: $type:ty => $handler:ident $(, |$request:ident| $named:expr)?;)*) => {
                 match header.api {
@@ -31,7 +33,7 @@ impl Context {
                         Ok(header.answer(out, |out, version| response.write(out, version))?)
                     })*
                     Api::Produce | Api::Fetch | Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => {
-                        unreachable!("the connection serves these")
+                        unreachable!("the connection handles these requests itself")
                     }
                 }
             };

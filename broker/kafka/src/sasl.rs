@@ -1,4 +1,5 @@
-//! What a client says of itself by SASL: the broker's own credentials, and the namespace that it works in. No IO.
+//! Parses a client's SASL message into credentials for the broker and the namespace that the client works in.
+//! No IO.
 
 use magnetar_common::identity::Credentials;
 use magnetar_common::topic_name::NamespaceName;
@@ -9,7 +10,8 @@ pub(super) enum Mechanism {
     OauthBearer,
 }
 
-/// SCRAM needs secrets that no file of password hashes has.
+/// The supported SASL mechanisms. SCRAM is not offered, because it needs secrets that a file of password
+/// hashes does not contain.
 pub(super) const MECHANISMS: [(&str, Mechanism); 2] =
     [("PLAIN", Mechanism::Plain), ("OAUTHBEARER", Mechanism::OauthBearer)];
 
@@ -23,25 +25,26 @@ impl Mechanism {
     pub(super) fn read(self, message: &[u8]) -> Result<Claim, String> {
         let message = std::str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
         let (credentials, namespace) = match self {
-            Mechanism::Plain => plain(message).ok_or("PLAIN takes a user and a password")?,
+            Mechanism::Plain => plain(message).ok_or("a SASL PLAIN message must contain a user name and a password")?,
             Mechanism::OauthBearer => {
                 let field = |name| message.split('\x01').find_map(|pair: &str| pair.strip_prefix(name));
                 let token = field("auth=")
                     .and_then(|value| value.split_once(' '))
-                    .ok_or("OAUTHBEARER takes a token")?
+                    .ok_or("a SASL OAUTHBEARER message must contain a token")?
                     .1;
                 (Credentials::Token(token.trim().into()), field("namespace="))
             }
         };
-        // Not repeated: a password may stand in the wrong place.
+        // The error does not quote the input, because the client may have put a password in this field.
         let namespace = namespace
-            .map(|name| name.parse().map_err(|_| "a namespace is written tenant/namespace"))
+            .map(|name| name.parse().map_err(|_| "the namespace in the SASL message must have the form tenant/namespace"))
             .transpose()?;
         Ok(Claim { credentials, namespace })
     }
 }
 
-/// A user with a slash is a namespace; then the password is all of the proof.
+/// Parses a SASL PLAIN message. A user name that contains a slash is a namespace, and the password then holds
+/// the complete credentials.
 fn plain(message: &str) -> Option<(Credentials, Option<&str>)> {
     let (user, password) = message.split_once('\0')?.1.split_once('\0')?;
     let namespace = Some(user).filter(|user| user.contains('/'));

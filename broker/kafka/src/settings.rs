@@ -1,6 +1,7 @@
-//! A topic's configuration as Kafka spells it, and the policies that are derived from it. No IO.
+//! Validates Kafka topic configurations and derives Pulsar policies from them. No IO.
 //!
-//! A setting is kept as the client set it, in the topic's own policies. If a Pulsar retention overrides it, that one is reported.
+//! Each setting is stored in the topic's own policies exactly as the client set it. If a Pulsar retention
+//! policy overrides a setting, the policy's value is reported.
 
 use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_topic::BATCH_BYTES_MAX;
@@ -21,29 +22,30 @@ const BATCH_BYTES: Setting = setting("max.message.bytes", "1048588");
 const TIME_TYPE: Setting = setting("message.timestamp.type", "CreateTime");
 const REMOTE_STORAGE: Setting = setting("remote.storage.enable", "false");
 
-/// Properties of a topic's own policies.
+/// The keys of the retention and the compaction threshold in a topic's own policies.
 const RETENTION: &str = "retention_policies";
 const THRESHOLD: &str = "compaction_threshold";
 
-/// The limits of a retention with the unit that Pulsar has for each, in the order of [`in_units`].
+/// Kafka's two retention settings, each with the size of Pulsar's unit for it, in the order of [`in_units`].
 const LIMITS: [(Setting, u64); 2] = [(RETENTION_MS, MINUTE_MS), (RETENTION_BYTES, MB)];
 
-/// Published since the last compaction when the next one begins, unless segments are to be smaller.
+/// Number of bytes published since the last compaction that triggers the next one. A smaller `segment.bytes`
+/// lowers it.
 const COMPACTED_AFTER_BYTES: i64 = 64 << 20;
 
 /// The values that a setting accepts.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Flag,
-    /// A 64-bit number from this one on.
+    /// A 64-bit integer with this minimum.
     Long(i64),
-    /// A 32-bit number within these bounds.
+    /// A 32-bit integer within these inclusive bounds.
     Int(i32, i32),
-    /// 1 to 9, or -1 for the compressor's default.
+    /// A gzip level from 1 to 9, or -1 for the compressor's default.
     GzipLevel,
     Ratio,
     OneOf(&'static [&'static str]),
-    /// A list of these words, or of any if there are none.
+    /// A comma-separated list of these words. If the slice is empty, any words are accepted.
     List(&'static [&'static str]),
 }
 
@@ -51,7 +53,8 @@ const fn setting(name: &'static str, default: &'static str) -> Setting {
     Setting { name, default }
 }
 
-/// Every topic setting of Kafka 4.4, and two that Kafka 3 had. Those without a named constant have no effect here.
+/// Every topic setting of Kafka 4.4, and two settings of Kafka 3. Settings without a named constant are
+/// accepted but have no effect.
 pub(super) const KNOWN: [(Setting, Kind); 39] = [
     (CLEANUP, Kind::List(&["delete", "compact"])),
     (setting("compression.gzip.level", "-1"), Kind::GzipLevel),
@@ -110,14 +113,14 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
     let (fits, expected) = match known(name)?.1 {
         Kind::Flag => (flag.is_ok(), "true or false".into()),
         Kind::Long(least) => {
-            (text.parse().is_ok_and(|number: i64| number >= least), format!("a whole number from {least}"))
+            (text.parse().is_ok_and(|number: i64| number >= least), format!("an integer of at least {least}"))
         }
         Kind::Int(least, most) => (
             text.parse().is_ok_and(|number: i32| (least..=most).contains(&number)),
-            format!("a whole number from {least} to {most}"),
+            format!("an integer from {least} to {most}"),
         ),
         Kind::GzipLevel => {
-            (matches!(text.parse(), Ok(-1 | 1..=9)), "a whole number from 1 to 9, or -1".into())
+            (matches!(text.parse(), Ok(-1 | 1..=9)), "an integer from 1 to 9, or -1".into())
         }
         Kind::Ratio => {
             (text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)), "a number from 0 to 1".into())
@@ -129,7 +132,7 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
         ),
     };
     if !fits || value.len() > VALUE_BYTES_MAX {
-        return Err(Refusal::new(Code::InvalidConfig, format!("{name} is {expected}, not {value:?}")));
+        return Err(Refusal::new(Code::InvalidConfig, format!("{name} must be {expected}, not {value:?}")));
     }
     if name == REMOTE_STORAGE.name && flag == Ok(true) {
         return Err(Refusal::new(
@@ -140,7 +143,7 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks the settings that limit each other.
+/// Checks the constraints between settings: the minimum compaction lag must not exceed the maximum.
 pub(super) fn check_together(configs: &Configs) -> Result<(), Refusal> {
     if LAG_MS_MIN.number(configs) > LAG_MS_MAX.number(configs) {
         let reason = format!("{} must not be greater than {}", LAG_MS_MIN.name, LAG_MS_MAX.name);
@@ -149,26 +152,29 @@ pub(super) fn check_together(configs: &Configs) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Kafka refuses DeleteRecords on a topic that is only compacted.
+/// Returns whether DeleteRecords is allowed. As in Kafka, it is rejected if `cleanup.policy` is only
+/// `compact`.
 pub(super) fn allows_deleting_records(configs: &Configs) -> bool {
     deletes(configs) || !is_compacted(configs)
 }
 
-/// The settings that apply to a topic, but for the defaults.
+/// The effective settings of a topic, excluding those that have their default value.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct InForce {
     pub(super) own: Configs,
-    /// The retention limits of the namespace, if the topic has none.
+    /// The retention limits of the namespace, if the topic has none of its own.
     pub(super) inherited: Configs,
 }
 
-/// `inherited` is the retention of the topic's namespace.
+/// Returns the effective settings of a topic, given its own policies and `inherited`, the retention of its
+/// namespace.
 pub(super) fn in_force(own: &Map<String, Value>, inherited: Retention) -> InForce {
     let mut found = InForce { own: stored(own), ..InForce::default() };
     let mut retention = own.get(RETENTION).map(pulsar_retention);
     let mut is_derived = false;
     if is_compacted(&found.own) {
-        // Unless an operator has changed it, the topic's own retention is for tombstones and says nothing about these limits.
+        // Unless an operator has changed it, a compacted topic's own retention applies to tombstones and does
+        // not reflect `retention.ms` or `retention.bytes`.
         retention = retention.filter(|retention| overrides_compacted(*retention, &found.own));
         is_derived = retention.is_none();
         if !deletes(&found.own) || (is_derived && inherited == Retention::NONE) {
@@ -186,8 +192,8 @@ pub(super) fn in_force(own: &Map<String, Value>, inherited: Retention) -> InForc
     found
 }
 
-/// Writes the settings of a new topic into its own policies. Without an inherited retention the topic gets Kafka's default,
-/// because it has no subscription that would keep its messages.
+/// Writes the settings of a new topic into its own policies. If the namespace has no retention, the topic
+/// gets Kafka's default retention, because it has no subscription that would keep its messages.
 pub(super) fn create(
     own: &mut Map<String, Value>,
     inherited: Retention,
@@ -203,7 +209,8 @@ pub(super) fn create(
     })
 }
 
-/// Changes the settings in a topic's own policies, and the policies that are derived from them. An error changes nothing.
+/// Changes the settings in a topic's own policies, and the policies that are derived from them. On error, the
+/// policies are unchanged.
 pub(super) fn change(
     own: &mut Map<String, Value>,
     inherited: Retention,
@@ -212,7 +219,8 @@ pub(super) fn change(
     let mut before = in_force(own, inherited).own;
     let retention = own.get(RETENTION).map(pulsar_retention).filter(|_| !is_compacted(&before));
     if retention == Some(Retention::NONE) {
-        // A topic that retains nothing shows two limits of 0. Setting one of them means that one alone.
+        // A topic without retention reports both limits as 0. If the client sets one limit, the other must
+        // not stay at 0.
         before.retain(|name, _| LIMITS.iter().all(|(limit, _)| limit.name != name));
     }
     let mut configs = before.clone();
@@ -230,7 +238,8 @@ pub(super) fn change(
         own[OWN_PROPERTY][WAS_COMPACTED] = json!(true);
     }
     if inherited != Retention::NONE && deletes(&configs) {
-        // A limit that is not set follows the namespace, unless the topic has had its own all along.
+        // A limit that the client has not set follows the namespace, unless the topic already had its own
+        // value from a Pulsar policy.
         let kept = retention.filter(|retention| *retention != Retention::NONE);
         let units = [0, 1].map(|at| match LIMITS[at] {
             (limit, unit) if configs.contains_key(limit.name) => rounded_up(limit.number(&configs), unit),
@@ -247,7 +256,8 @@ pub(super) fn change(
     Ok(())
 }
 
-/// Writes the configuration into a topic's own policies; with `retains`, also the retention and compaction derived from it.
+/// Writes the configuration into a topic's own policies. If `retains` is true, also writes the retention and
+/// compaction policies derived from it.
 fn store(own: &mut Map<String, Value>, configs: &Configs, retains: bool) {
     own.entry(OWN_PROPERTY).or_insert_with(|| json!({}))["configs"] = json!(configs);
     if !retains {
@@ -265,7 +275,7 @@ fn store_retention(own: &mut Map<String, Value>, [minutes, megabytes]: [i64; 2])
     own.insert(RETENTION.into(), json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": megabytes}));
 }
 
-/// Whether two configurations lead to different Pulsar policies.
+/// Returns whether two configurations lead to different Pulsar policies.
 fn retain_differently(one: &Configs, other: &Configs) -> bool {
     let settings = match (is_compacted(other), deletes(other)) {
         (true, true) => {
@@ -277,7 +287,7 @@ fn retain_differently(one: &Configs, other: &Configs) -> bool {
     settings.iter().any(|setting| one.get(setting.name) != other.get(setting.name))
 }
 
-/// What holds for the batches of a topic.
+/// The topic settings that apply to each produced batch.
 #[derive(Clone, Copy)]
 pub(super) struct ForProducers {
     pub(super) batch_bytes_max: usize,

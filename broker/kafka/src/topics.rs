@@ -1,4 +1,4 @@
-//! CreateTopics, DeleteTopics and CreatePartitions, and the topic that a client's first use creates.
+//! Handles CreateTopics, DeleteTopics and CreatePartitions, and creates topics automatically on first use.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ use super::settings::{self, Configs};
 use super::state::Described;
 
 impl Context {
-    /// Creates a partitioned topic, so that it can grow. Returns its id, or `None` if the topic exists.
+    /// Creates a topic. It is always partitioned, so that partitions can be added later. Returns its id, or
+    /// `None` if the topic already exists.
     async fn create(
         &self,
         topic: &TopicName,
@@ -39,7 +40,8 @@ impl Context {
         configs: &Configs,
     ) -> Result<Option<u128>, Refusal> {
         let service = &self.service;
-        // Small ids are reserved, and the tools take one that begins with a dash for a flag.
+        // The top bits are fixed because Kafka reserves small ids, and its tools mistake an id whose base64
+        // form starts with a dash for a flag.
         let id = u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64
             | u128::from(service.random.next_u64());
         let mut own = Map::from_iter([(OWN_PROPERTY.into(), json!({ "id": format!("{id:032x}") }))]);
@@ -52,7 +54,8 @@ impl Context {
         }
     }
 
-    /// For who may use it, where its namespace lets first use create topics.
+    /// Creates a topic on first use, if its namespace allows automatic creation. The caller must already have
+    /// checked the client's permission.
     pub(super) async fn create_by_use(&self, name: &str) -> Result<Described, Refusal> {
         let topic = self.topic(name)?;
         let partitions =
@@ -89,7 +92,8 @@ impl Context {
         CreateTopicsResponseData { topics, ..Default::default() }
     }
 
-    /// Copies are the bookies' business: any replication factor is taken, and of an assignment only its length.
+    /// Creates one topic of a CreateTopics request. The bookies replicate the data, so any valid replication
+    /// factor is accepted, and a replica assignment determines only the partition count.
     async fn create_asked(
         &self,
         asked: &CreatableTopic,
@@ -105,7 +109,7 @@ impl Context {
         if asked.replication_factor == 0 || asked.replication_factor < -1 {
             return Err(Refusal::new(
                 Code::InvalidReplicationFactor,
-                "the replication factor is at least 1, or -1",
+                "the replication factor must be at least 1, or -1 for the default",
             ));
         }
         let mut configs = Configs::new();
@@ -123,7 +127,7 @@ impl Context {
             Err(LoadError::NotFound(_)) => {
                 self.create(&topic, partitions, &configs).await?.ok_or_else(exists)?
             }
-            // Clients would try again, were they told that the topic is unknown.
+            // The error is not UNKNOWN_TOPIC_OR_PARTITION, because clients would retry on that code.
             Err(error @ LoadError::UnknownNamespace(_)) => {
                 return Err(Refusal::new(Code::InvalidTopicException, error));
             }
@@ -150,12 +154,12 @@ impl Context {
         allowed.ok_or_else(|| {
             Refusal::new(
                 Code::InvalidPartitions,
-                format!("a topic may have 1 to {max} partitions, not {count}"),
+                format!("the partition count must be between 1 and {max}, not {count}"),
             )
         })
     }
 
-    /// Whoever is connected to it, as in Kafka.
+    /// Handles DeleteTopics. As in Kafka, a topic is deleted even if clients are connected to it.
     pub(super) async fn delete_topics(
         &self,
         request: DeleteTopicsRequestData,
@@ -220,9 +224,9 @@ impl Context {
         let topic = self.described(asked.name.as_str(), Use::Administer, Duration::ZERO).await?;
         let invalid = |reason| Err(Refusal::new(Code::InvalidPartitions, reason));
         match (topic.partitioned, self.check_count(asked.count)?) {
-            (0, _) => invalid("the topic was created without partitions, and cannot get any".into()),
+            (0, _) => invalid("cannot add partitions to a non-partitioned topic".into()),
             (has, count) if count <= has => {
-                invalid(format!("the topic has {has} partitions; their number can only grow"))
+                invalid(format!("the topic already has {has} partitions; the new count must be greater"))
             }
             _ if is_trial => Ok(()),
             (_, count) => Ok(partitions::grow(&self.service, &topic.name, count).await?),

@@ -1,4 +1,4 @@
-//! The compressions of batches.
+//! Compresses and decompresses Pulsar payloads and the records of Kafka batches.
 
 use std::io::{Read, Write};
 
@@ -10,13 +10,14 @@ use magnetar_proto::pulsar::api::CompressionType;
 
 use super::expansion::Expansion;
 
-/// A larger payload is never decompressed. No client makes a batch of more than a few MiB.
+/// Maximum decompressed size of a payload. No client builds a batch of more than a few MiB.
 const INFLATED_BYTES_MAX: usize = 64 << 20;
 
-/// The cost of setting up a decoder. It keeps all decompression off the threads that serve clients.
+/// The cost that is charged for setting up a decoder. It exceeds the inline limit, which keeps all
+/// decompression off the threads that serve clients.
 const DECODER_BYTES: usize = Expansion::INLINE_BYTES + 1;
 
-/// Like [`inflate_within`], with the highest limit.
+/// Decompresses a Pulsar payload like [`inflate_within`], with the highest expansion limit.
 pub fn inflate(compression: CompressionType, payload: &Bytes, size: u32) -> Option<Bytes> {
     inflate_within(compression, payload, size, &mut Expansion::largest())
 }
@@ -75,8 +76,8 @@ pub(super) fn inflate_records(codec: Codec, packed: Bytes, expansion: &mut Expan
     read.ok().map(|_| plain.into())
 }
 
-/// Compresses the records of a batch that came with `codec`. Gzip stands in for Snappy and LZ4, whose framing differs between
-/// clients. Returns `None` if the compressor fails.
+/// Compresses the records of a batch that was produced with `codec`. Gzip replaces Snappy and LZ4, whose
+/// framing differs between clients. Returns `None` if the compressor fails.
 pub(super) fn deflate_records(codec: Codec, plain: Bytes) -> Option<(Codec, Bytes)> {
     match codec {
         Codec::None => Some((codec, plain)),
@@ -89,7 +90,8 @@ pub(super) fn deflate_records(codec: Codec, plain: Bytes) -> Option<(Codec, Byte
     }
 }
 
-/// Java's clients write a magic, two versions, and blocks behind their lengths; others one bare block.
+/// Decompresses Snappy data in either framing. Java clients write a magic number, two versions and
+/// length-prefixed blocks; other clients write one bare block.
 fn inflate_snappy(packed: &[u8], expansion: &mut Expansion) -> Option<Bytes> {
     let mut plain = Vec::new();
     let mut add = |block: &[u8]| {
@@ -115,7 +117,7 @@ fn inflate_snappy(packed: &[u8], expansion: &mut Expansion) -> Option<Bytes> {
     Some(plain.into())
 }
 
-/// `None`: the compressor failed, which it has no reason to.
+/// Compresses a Pulsar payload. Returns `None` if the compressor fails, which is not expected to happen.
 pub fn deflate(compression: CompressionType, plain: Bytes) -> Option<Bytes> {
     let compressed = match compression {
         CompressionType::None => return Some(plain),
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_compressed_comes_back() {
+    fn compression_round_trips() {
         let plain = Bytes::from("so much of the same, so much of the same, ".repeat(100));
         for compression in [None, Lz4, Zlib, Zstd, Snappy] {
             let small = deflate(compression, plain.clone()).expect("compressed");
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_lies_about_its_size_is_refused() {
+    fn a_payload_with_a_wrong_declared_size_is_rejected() {
         let plain = Bytes::from(vec![7; 100_000]);
         for compression in [Lz4, Zlib, Zstd, Snappy] {
             let bomb = deflate(compression, plain.clone()).expect("compressed");

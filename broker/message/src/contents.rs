@@ -1,4 +1,4 @@
-//! The messages of an entry. No IO.
+//! Decodes an entry into its metadata and its individual messages. No IO.
 
 use bytes::Bytes;
 use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
@@ -9,24 +9,27 @@ use super::compression::inflate_within;
 use super::conversion;
 use super::expansion::Expansion;
 
-/// Decoded metadata takes up to this many times its encoded size: an empty property has two bytes.
+/// Maximum ratio of the decoded to the encoded size of metadata. The worst case is an empty property, which
+/// is encoded in two bytes.
 const DECODED_FACTOR: usize = 48;
 
-/// The memory of one decoded message without its texts, and the same for one property. Each is enough for either protocol.
+/// The memory that is charged for one decoded message, excluding its strings. It is enough for either
+/// protocol.
 pub(super) const MESSAGE_BYTES: usize = 128;
 pub(super) const PROPERTY_BYTES: usize = 128;
 
-/// The memory of one message in the lists that callers of [`messages_within`] make.
+/// The memory that is charged for each message in the lists that callers of [`messages_within`] build.
 const LISTED_BYTES: usize = 2 * size_of::<(SingleMessageMetadata, Bytes)>();
 
 const TOO_LARGE: &str = "the entry is too large to decode";
 
-/// Like [`open_within`], with the highest limit.
+/// Returns an entry's metadata and payload like [`open_within`], with the highest expansion limit.
 pub fn open(stored: &Bytes) -> Result<(MessageMetadata, Bytes), String> {
     open_within(stored, &mut Expansion::largest())
 }
 
-/// Returns an entry's metadata and payload. The entry may have the broker's metadata in front. A Kafka batch is converted.
+/// Returns an entry's metadata and payload. The entry may start with broker entry metadata. A Kafka batch is
+/// converted to the Pulsar format.
 pub fn open_within(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), String> {
     let parts = entry::split(stored).map_err(|error| error.to_string())?;
     let size = parts.metadata.len();
@@ -58,8 +61,8 @@ pub fn plain_payload(
     inflate_within(compression, payload, metadata.uncompressed_size(), expansion)
 }
 
-/// Passes the messages of a batch to `visit`, one at a time. Returns `None` if the entry is no batch, if it has no
-/// [`plain_payload`], or at the first message that is malformed or exceeds the limit.
+/// Passes the messages of a batch to `visit`, one at a time. Returns `None` if the entry is not a batch, if
+/// it has no [`plain_payload`], or at the first message that is malformed or exceeds the limit.
 pub fn for_each_message(
     metadata: &MessageMetadata,
     payload: &Bytes,
@@ -82,21 +85,21 @@ pub fn for_each_message(
     Some(())
 }
 
-/// Lists the messages of a batch. Returns `None` where [`for_each_message`] does.
+/// Returns the messages of a batch as a list. Returns `None` in the same cases as [`for_each_message`].
 pub fn messages_within(
     metadata: &MessageMetadata,
     payload: &Bytes,
     expansion: &mut Expansion,
 ) -> Option<Vec<(SingleMessageMetadata, Bytes)>> {
     let count = usize::try_from(metadata.num_messages_in_batch?).ok()?;
-    // A message that is sent alone gets a copy of the producer's name.
+    // Each message that is sent outside its batch gets a copy of the producer name, so that is charged too.
     expansion.take(count.saturating_mul(LISTED_BYTES + metadata.producer_name.len()))?;
     let mut messages = Vec::new();
     for_each_message(metadata, payload, expansion, |single, payload| messages.push((single, payload)))?;
     Some(messages)
 }
 
-/// The metadata of a batch's message that is sent by itself, uncompressed.
+/// Returns the metadata for sending one message of a batch as an uncompressed entry of its own.
 pub fn alone(batch: &MessageMetadata, single: SingleMessageMetadata, payload: &Bytes) -> MessageMetadata {
     MessageMetadata {
         sequence_id: single.sequence_id.unwrap_or(batch.sequence_id),
@@ -116,7 +119,7 @@ pub fn alone(batch: &MessageMetadata, single: SingleMessageMetadata, payload: &B
     }
 }
 
-/// The opposite: what an entry's metadata says of a single message.
+/// Returns the per-message fields of an unbatched entry's metadata. This is the inverse of [`alone`].
 pub fn as_single(of: &MessageMetadata) -> SingleMessageMetadata {
     SingleMessageMetadata {
         properties: of.properties.clone(),

@@ -1,9 +1,13 @@
-//! Kafka's batches and Pulsar's entries, each as the other. An entry is stored as it came, and converted for who reads it. No IO.
+//! Converts between Kafka batches and Pulsar entries. An entry is stored in its producer's format, and is
+//! converted when a consumer of the other protocol reads it. No IO.
+//!
+//! A Kafka batch is stored as:
 //!
 //! ```text
 //! stamp | metaLen u32 | MessageMetadata with entry.format=kafka | the batch
 //! ```
-//! A conversion gives the same bytes each time. What cannot be converted is one message with a note: nothing is hidden.
+//! Conversion is deterministic. An entry that cannot be converted is never skipped: it is delivered as one
+//! message with a note that states the reason.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -22,29 +26,30 @@ use super::contents::{self, MESSAGE_BYTES, PROPERTY_BYTES};
 use super::expansion::Expansion;
 use crate::{Entry, Format};
 
-/// The property `entry.format=kafka`, encoded.
+/// The protobuf encoding of the property `entry.format=kafka`.
 const FORMAT: &[u8] = b"\x22\x15\x0a\x0centry.format\x12\x05kafka";
 
-/// Of every converted entry.
+/// The producer name of every entry that was converted from a Kafka batch.
 pub const PRODUCER: &str = "magnetar.kafka";
 
-/// Properties with a JSON array of names: headers whose values stand as base64, and those whose empty value is null.
+/// The property that lists, as a JSON array, the Kafka headers whose binary values are base64-encoded.
 const BASE64_HEADERS: &str = "magnetar.kafka.base64";
 const NULL_HEADERS: &str = "magnetar.kafka.null";
 
-/// Says why the payload is not the message.
+/// The property or header that explains why the payload is the raw entry instead of the converted message.
 const NOTE: &str = "magnetar.note";
 
-/// A larger converted batch is compressed: clients take no frame above 5 MiB.
+/// Size above which a converted batch is compressed, because Pulsar clients accept no frame above 5 MiB.
 const PLAIN_BYTES_MAX: usize = 1 << 20;
 
-/// Keys and headers take up to this many times their size as text: replacement characters, base64, and JSON escapes.
+/// Maximum factor by which keys and headers grow when they become text, through replacement characters,
+/// base64 and JSON escapes.
 const TEXT_FACTOR: usize = 16;
 
-/// The form in which a reader takes entries.
+/// The format in which a reader needs its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Form {
-    /// A Pulsar entry, from its checksum on.
+    /// A Pulsar entry, starting at its checksum.
     Pulsar,
     /// A Kafka record batch, with one offset for each message.
     Kafka,
@@ -65,8 +70,8 @@ impl Form {
         }
     }
 
-    /// Converts an entry that does not [fit](Self::fits). Returns `None` exactly if the expansion
-    /// [needs a retry](Expansion::needs_retry).
+    /// Converts an entry that does not [fit](Self::fits) this form. Returns `None` if and only if the
+    /// expansion [needs a retry](Expansion::needs_retry).
     pub fn convert(self, entry: &Entry, expansion: &mut Expansion) -> Option<Bytes> {
         if expansion.take(entry.bytes.len()).is_none() && expansion.needs_retry() {
             return None;
@@ -92,7 +97,7 @@ impl Form {
         (!expansion.needs_retry()).then(|| entry::build(&metadata, &payload))
     }
 
-    /// Returns the entry with the bytes that [`Self::convert`] has made of it.
+    /// Builds the converted entry from the stored entry and the bytes that [`Self::convert`] returned for it.
     pub fn entry(self, stored: &Entry, converted: Bytes) -> Entry {
         if self == Form::Kafka {
             return Entry { format: Format::Kafka, bytes: converted, ..stored.clone() };
@@ -107,7 +112,8 @@ impl Form {
         Entry { format: Format::Pulsar, bytes: converted, summary: summary.into(), ..*stored }
     }
 
-    /// Returns the entry in this form if that takes so little work that a thread which serves clients may do it.
+    /// Returns the entry in this form if the conversion is cheap enough for a thread that serves clients, and
+    /// otherwise `None`.
     pub fn inline(self, entry: &Entry) -> Option<Cow<'_, Entry>> {
         if self.fits(entry) {
             return Some(Cow::Borrowed(entry));
@@ -117,17 +123,19 @@ impl Form {
     }
 }
 
-/// Of a batch that is appended now. Every batch has the same key, so that Key_Shared keeps the order of the keys in them.
+/// Returns the summary of a Kafka batch that is appended at `now_ms`. Every batch has the same key, so that
+/// Key_Shared subscriptions preserve the order of the keys inside the batches.
 pub fn summary(header: &Header, now_ms: u64) -> Summary {
     Summary { publish_time: now_ms, num_messages: header.count, is_batch: true, ..Summary::default() }
 }
 
-/// Appends what stands between the stamp and a batch.
+/// Appends the Pulsar metadata that is stored between the stamp and a Kafka batch.
 pub fn write_metadata(summary: &Summary, out: &mut BytesMut) {
     write_batch_metadata(summary.publish_time, summary.num_messages, &[], out);
 }
 
-/// `kept` lists the records that compaction has left, and is empty for a whole batch.
+/// Appends the length-prefixed Pulsar metadata of a Kafka batch. `kept` lists the records that compaction has
+/// kept, and is empty for a complete batch.
 fn write_batch_metadata(publish_time: u64, offsets: u32, kept: &[u32], out: &mut BytesMut) {
     let metadata = MessageMetadata {
         publish_time,
@@ -140,7 +148,8 @@ fn write_batch_metadata(publish_time: u64, offsets: u32, kept: &[u32], out: &mut
     out.put_slice(FORMAT);
 }
 
-/// Whether the payload is a batch of Kafka's. What a producer of Pulsar sends is stored with a checksum or without a stamp.
+/// Returns whether the stored payload is a Kafka batch. A Pulsar producer cannot imitate one, because its
+/// entries are stored with a checksum or without a stamp.
 pub fn is_kafka(parts: &Parts) -> bool {
     parts.broker_metadata.is_some()
         && parts.checksum.is_none()
@@ -148,11 +157,12 @@ pub fn is_kafka(parts: &Parts) -> bool {
         && Header::read_stored(&parts.payload).is_ok()
 }
 
-/// Checks the records of a producer's batch, and returns it with their latest timestamp in its header. A batch is copied only if
-/// its header was wrong.
+/// Validates the records of a produced batch, and returns the batch with their latest timestamp in its
+/// header. The batch is copied only if its header was wrong.
 ///
-/// Decompression would dominate the cost of publishing. So a compressed batch is opened only if every record needs a key, or
-/// if the header's latest timestamp is before the first record's, as when a client leaves it unset.
+/// Decompression would dominate the cost of publishing. A compressed batch is therefore decompressed only if
+/// every record needs a key, or if the header's latest timestamp is before the first record's, as when a
+/// client leaves it unset.
 pub fn check_records(
     header: &Header,
     batch: Bytes,
@@ -163,7 +173,7 @@ pub fn check_records(
         return Ok(batch);
     }
     let max_timestamp = inflate_records(header.codec, batch.slice(HEADER_BYTES..), expansion)
-        .ok_or(BatchError::Invalid("it cannot be decompressed within 64 MiB"))
+        .ok_or(BatchError::Invalid("the records cannot be decompressed, or exceed 64 MiB when decompressed"))
         .and_then(|plain| record::verified_max_timestamp(header, &plain, needs_keys));
     match max_timestamp {
         Ok(max) if max != header.max_timestamp => Ok(batch::with_max_timestamp(&batch, max)),
@@ -172,7 +182,8 @@ pub fn check_records(
     }
 }
 
-/// Returns the metadata and the batch of an entry that keeps only the records at these sorted offset deltas, byte for byte.
+/// Rebuilds a Kafka batch with only the records at the sorted offset deltas in `kept`, which are copied byte
+/// for byte. Returns the entry's metadata followed by the new batch.
 pub fn retain(batch: &Bytes, publish_time: u64, kept: &[u32]) -> Option<Bytes> {
     let header = Header::read_stored(batch).ok()?;
     let plain = inflate_records(header.codec, batch.slice(HEADER_BYTES..), &mut Expansion::largest())?;
@@ -199,7 +210,8 @@ pub(super) fn to_pulsar(
     })
 }
 
-/// Converts one record at a time. Returns `None` if the batch is damaged or too large.
+/// Converts a Kafka batch to a Pulsar batch, one record at a time. Returns `None` if the batch is damaged or
+/// too large.
 fn pulsar_batch(
     batch: &Bytes,
     mut metadata: MessageMetadata,
@@ -230,7 +242,7 @@ fn pulsar_batch(
     (payload.len() <= magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE).then_some((metadata, payload))
 }
 
-/// Returns the message that stands in for a record that compaction has removed.
+/// Returns the placeholder message for a record that compaction has removed.
 fn compacted_out<'a>() -> (SingleMessageMetadata, &'a [u8]) {
     (SingleMessageMetadata { compacted_out: Some(true), ..Default::default() }, &[])
 }
@@ -246,7 +258,7 @@ fn read_records(
     Some(record::read_stored(&header, batch::record_count(batch), plain))
 }
 
-/// Returns `None` if the batch is damaged or too large.
+/// Decodes all records of a Kafka batch. Returns `None` if the batch is damaged or too large.
 fn records_of_batch(batch: &Bytes, expansion: &mut Expansion) -> Option<Vec<Record>> {
     let records = read_records(batch, expansion)?;
     let counted = |record: Result<Record, BatchError>| {
@@ -261,7 +273,8 @@ fn single(record: &Record) -> SingleMessageMetadata {
         partition_key: key.map(|key| key.map_or_else(|binary| BASE64_STANDARD.encode(binary), str::to_owned)),
         partition_key_b64_encoded: key.and_then(Result::err).map(|_| true),
         event_time: u64::try_from(record.timestamp).ok().filter(|time| *time > 0),
-        // Said of an empty value too, which compaction would take for a deletion otherwise.
+        // An empty value is explicitly marked as not null, because compaction would otherwise treat it as a
+        // tombstone.
         null_value: record.value.as_ref().map_or(Some(true), |value| value.is_empty().then_some(false)),
         properties: properties(&record.headers),
         ..Default::default()
@@ -302,15 +315,16 @@ pub fn records(entry: &Entry) -> Option<Vec<Record>> {
     }
 }
 
-/// Returns the offset delta and the timestamp of each record that a Kafka consumer gets of the entry. A Kafka batch that cannot
-/// be read counts as one record with the latest time in its header, so that a search does not skip it.
+/// Returns the offset delta and the timestamp of each record that a Kafka consumer receives for the entry. An
+/// unreadable Kafka batch counts as one record with the latest timestamp in its header, so that a search does
+/// not skip it.
 pub fn timestamps(entry: &Entry, expansion: &mut Expansion) -> Vec<(u32, i64)> {
     let records = match entry.format {
         Format::Kafka => records_of_batch(&entry.bytes, expansion),
         Format::Pulsar if entry.summary.is_batch || entry.summary.marker_type.is_some() => {
             Some(records_of_entry(entry, expansion))
         }
-        // The payload of a single message has no time in it, and stays compressed.
+        // The payload of an unbatched message contains no timestamp, so it is not decompressed.
         Format::Pulsar => {
             let opened = contents::open_within(&entry.bytes, expansion);
             let event_time = opened.ok().and_then(|(metadata, _)| metadata.event_time);
@@ -331,7 +345,8 @@ fn records_of_entry(entry: &Entry, expansion: &mut Expansion) -> Vec<Record> {
     let timestamp = entry.summary.publish_time.cast_signed().max(-1);
     let noted = |mut record: Record, note: String| {
         record.headers.push((NOTE.into(), Some(note.into())));
-        // The last of the entry's offsets: a consumer that resumes within the entry still gets it.
+        // The record gets the entry's last offset, so that a consumer that resumes within the entry still
+        // receives it.
         vec![Record { offset_delta: entry.summary.num_messages - 1, ..record }]
     };
     let reason =
@@ -363,7 +378,7 @@ fn records_of_entry(entry: &Entry, expansion: &mut Expansion) -> Vec<Record> {
     } else {
         contents::plain_payload(&metadata, &payload, expansion).map(|plain| vec![whole(plain)])
     };
-    // The caller writes the records into a batch.
+    // The encoded size of the records is charged too, because the caller writes them into a batch.
     let records =
         records.filter(|records| expansion.take(records.iter().map(Record::bytes_max).sum()).is_some());
     records.unwrap_or_else(|| noted(whole(payload), reason(expansion).into()))
@@ -465,7 +480,7 @@ mod tests {
         assert_eq!(timestamps(&of_kafka(damaged.freeze()), &mut Expansion::largest()), [(0, 9)]);
     }
 
-    /// Empty, text and binary.
+    /// Generates null, empty, text and binary values.
     fn some_bytes() -> impl Strategy<Value = Option<Bytes>> {
         proptest::option::of(
             prop_oneof![Just(vec![]), Just(b"text".to_vec()), any::<Vec<u8>>()].prop_map(Bytes::from),
@@ -474,7 +489,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_come_back_from_pulsars_form_as_they_were(
+        fn records_round_trip_through_the_pulsar_format(
             fields in proptest::collection::vec((1..i64::MAX, some_bytes(), some_bytes(), some_bytes(), any::<Vec<u8>>()), 1..5),
         ) {
             let records = Vec::from_iter((0..).zip(fields).map(|(offset_delta, (timestamp, key, value, once, twice))| {
@@ -488,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_converted_is_one_message_with_a_note() {
+    fn an_unconvertible_entry_becomes_one_message_with_a_note() {
         let mut damaged = BytesMut::from(batch::build(&[Record::default(), Record::default()], 1));
         damaged[22] = 1;
         let converted = converted(&of_kafka(damaged.clone().freeze()), Form::Pulsar);

@@ -1,4 +1,4 @@
-//! An entry in memory, and how a stored entry is read into one.
+//! Defines the in-memory entry, and parses stored entries into it.
 
 use std::sync::Arc;
 
@@ -11,47 +11,49 @@ use magnetar_proto::pulsar::stamp::Stamp;
 
 use crate::conversion;
 
-/// Whose producer made an entry.
+/// The wire format of an entry, which depends on the protocol of its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// From 0x0e01 on; without broker entry metadata.
+    /// A Pulsar entry, starting at the checksum magic number 0x0e01, without broker entry metadata.
     Pulsar,
-    /// One record batch. Only indexed topics take it.
+    /// One Kafka record batch. Only indexed topics accept this format.
     Kafka,
 }
 
-/// An entry in memory: what goes out to consumers, and what its metadata said when it was looked at, once.
+/// An entry in memory: the bytes that are sent to consumers, and a summary of its metadata, which is parsed
+/// once.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub position: Position,
     pub format: Format,
     pub bytes: Bytes,
     pub summary: Arc<Summary>,
-    /// When a broker stored it, in ms since 1970; 0 if none has noted that.
+    /// The time at which a broker stored the entry, in ms since 1970, or 0 if it was not recorded.
     pub stored_ms: u64,
-    /// Of its first message, in an indexed topic.
+    /// The index of the entry's first message, if the topic is indexed.
     pub index: u64,
 }
 
 impl Entry {
-    /// One of Pulsar's, of which no broker has noted anything.
+    /// Creates a Pulsar entry that has no broker timestamp and no index.
     pub fn new(position: Position, bytes: Bytes, summary: Arc<Summary>) -> Entry {
         Entry { position, format: Format::Pulsar, bytes, summary, stored_ms: 0, index: 0 }
     }
 
-    /// The index behind its last message.
+    /// Returns the index that follows the entry's last message.
     pub fn end_index(&self) -> u64 {
         self.index + u64::from(self.summary.num_messages)
     }
 
-    /// When it was stored, or else published by its producer's clock, in ms since 1970.
+    /// Returns the time at which the entry was stored or, if that is unknown, the producer's publish time, in
+    /// ms since 1970.
     pub fn time_ms(&self) -> u64 {
         if self.stored_ms > 0 { self.stored_ms } else { self.summary.publish_time }
     }
 }
 
-/// Looks at a stored entry. One that cannot be understood is passed over like a marker: it was accepted by another
-/// broker, and must not stop the topic.
+/// Parses a stored entry. An unreadable entry becomes a marker that consumers skip, because another broker
+/// has accepted it and it must not block the topic.
 pub fn parse(position: Position, stored: Bytes) -> Entry {
     let parsed = headers_and_payload(&stored).ok().and_then(|bytes| {
         let summary = Arc::new(summarize_entry(&bytes).ok()?);
@@ -67,13 +69,14 @@ pub fn parse(position: Position, stored: Bytes) -> Entry {
         Some(Entry { position, format, bytes, summary, stored_ms, index })
     });
     parsed.unwrap_or_else(|| {
-        tracing::error!(%position, "stored entry has no readable metadata; it is skipped");
+        tracing::error!(%position, "a stored entry has no readable metadata; skipping the entry");
         let summary = Summary { num_messages: 1, marker_type: Some(-1), ..Summary::default() };
         Entry::new(position, Bytes::new(), Arc::new(summary))
     })
 }
 
-/// What goes out to consumers: some clients insist on the checksum, which very old producers do not send.
+/// Prepends a checksum to an entry that has none. Some consumers require the checksum, but very old producers
+/// do not send it.
 pub fn with_checksum(bytes: Bytes) -> Bytes {
     const MAGIC: [u8; 2] = [0x0e, 0x01];
     if bytes.starts_with(&MAGIC) {

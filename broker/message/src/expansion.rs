@@ -1,10 +1,11 @@
 //! Limits how far one entry may expand while it is decompressed, decoded or converted.
 //!
-//! A few kilobytes can hold millions of messages, so the stored size says nothing about the work. Every step asks an
-//! [`Expansion`] before it allocates. The converter starts with a low limit, and repeats the work with a higher one, on another
-//! thread, if the entry exceeds it.
+//! A few kilobytes can hold millions of messages, so the stored size does not bound the work. Every step
+//! checks an [`Expansion`] before it allocates. The converter starts with a low limit, and repeats the work
+//! with a higher one, on another thread, if the entry exceeds it.
 
-/// Counts the bytes that the work on one entry allocates. Nothing is given back, so the count also bounds the CPU time.
+/// A budget for the bytes that the work on one entry allocates. Freed bytes are not refunded, so the budget
+/// also bounds the CPU time.
 #[derive(Debug)]
 pub struct Expansion {
     limit: usize,
@@ -13,26 +14,28 @@ pub struct Expansion {
 }
 
 impl Expansion {
-    /// The limit on a thread that serves clients. So little work costs less than handing it to another thread.
+    /// The expansion limit on a thread that serves clients. Work of this size costs less than handing it to
+    /// another thread.
     pub const INLINE_BYTES: usize = 8 << 10;
 
-    /// The limit for ordinary entries. It fits a message of 5 MiB, decompressed and converted.
+    /// The expansion limit for ordinary entries. It fits a message of 5 MiB, decompressed and converted.
     pub const SMALL_BYTES: usize = 16 << 20;
 
-    /// The highest limit. It does not depend on the machine, so that all brokers convert an entry to the same bytes.
+    /// The highest expansion limit. It does not depend on the machine, so that all brokers convert an entry
+    /// to the same bytes.
     pub const LARGEST_BYTES: usize = 192 << 20;
 
-    /// Allows `limit` bytes.
+    /// Creates a budget of `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Expansion { limit, used: 0, is_exceeded: false }
     }
 
-    /// Allows [`Self::LARGEST_BYTES`].
+    /// Creates a budget of [`Self::LARGEST_BYTES`].
     pub fn largest() -> Self {
         Expansion::new(Self::LARGEST_BYTES)
     }
 
-    /// Counts `bytes`, or returns `None` if they do not fit.
+    /// Charges `bytes` to the budget, or returns `None` if they do not fit.
     #[must_use]
     pub fn take(&mut self, bytes: usize) -> Option<()> {
         self.check(bytes)?;
@@ -40,8 +43,8 @@ impl Expansion {
         Some(())
     }
 
-    /// Returns `None` if `bytes` do not fit, and counts nothing. Use it for the worst case of a step whose real size is known
-    /// only afterwards.
+    /// Returns `None` if `bytes` do not fit, and charges nothing. Use it for the worst case of a step whose
+    /// real size is known only afterwards.
     #[must_use]
     pub fn check(&mut self, bytes: usize) -> Option<()> {
         self.is_exceeded |= bytes > self.left();
@@ -53,22 +56,23 @@ impl Expansion {
         self.is_exceeded = true;
     }
 
-    /// Returns the bytes that have been counted.
+    /// Returns the number of bytes that have been charged.
     pub fn used(&self) -> usize {
         self.used
     }
 
-    /// Returns the bytes that still fit.
+    /// Returns the number of bytes that are left in the budget.
     pub fn left(&self) -> usize {
         self.limit - self.used
     }
 
-    /// Returns whether a step was refused. All later steps are refused too.
+    /// Returns whether a step has exceeded the budget. All later steps then fail too.
     pub fn is_exceeded(&self) -> bool {
         self.is_exceeded
     }
 
-    /// Returns whether the result of the work must be discarded, because a higher limit may give another one.
+    /// Returns whether the work must be repeated with a higher limit, because it exceeded a limit that is not
+    /// the highest.
     pub fn needs_retry(&self) -> bool {
         self.is_exceeded && self.limit < Self::LARGEST_BYTES
     }

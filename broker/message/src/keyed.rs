@@ -1,4 +1,5 @@
-//! Entries that hold the broker's own keys and values. Each entry is an uncompressed record batch, whose records compaction keeps or drops one by one.
+//! Encodes the broker's own key-value records as entries. Each entry is an uncompressed Kafka record batch,
+//! whose records compaction keeps or drops individually.
 
 use bytes::Bytes;
 use magnetar_proto::kafka::batch;
@@ -9,7 +10,7 @@ use crate::entry::{Entry, Format};
 
 pub const FORMAT: Format = Format::Kafka;
 
-/// An entry is closed when its records reach this size.
+/// Size of the records at which an entry is complete and the next one starts.
 pub const ENTRY_BYTES: usize = 1 << 20;
 
 /// Encodes keys and values as entries, in order.

@@ -1,8 +1,11 @@
-//! Messages as values: entries, their conversion between the protocols' formats, compression and schemas.
+//! Provides entries as values, their conversion between the Pulsar and Kafka formats, compression and
+//! schemas.
 //!
-//! The topic crate, the protocols and the admin API call it. It must never know of topics, storage or connections.
+//! The topic crate, the protocol handlers and the admin API call this crate. It must never depend on topics,
+//! storage or connections.
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 pub mod compression;
 pub mod contents;

@@ -1,7 +1,8 @@
-//! The methods that release ec3e3f6 had on [`Outbound`], so that paths such as `Outbound::send` still resolve.
+//! Keeps the methods that release ec3e3f6 had on [`Outbound`], so that paths such as `Outbound::send` still
+//! resolve.
 //!
-//! Each one forwards to [`Connection`]. They are not deprecated, because they take precedence over `Deref`, so the
-//! warning would also appear at ordinary method calls.
+//! Each method forwards to [`Connection`]. The methods are not deprecated, because they take precedence over
+//! `Deref`, so the warning would also appear at ordinary method calls.
 
 use bytes::Bytes;
 use magnetar_proto::pulsar::Command;

@@ -1,10 +1,12 @@
-//! Pulsar's binary protocol, server side: one connection is a reader task, a writer task and short-lived request tasks.
+//! Implements the server side of Pulsar's binary protocol. Each connection has a reader task, a writer task
+//! and short-lived request tasks.
 //!
-//! The service's accept loop calls it for each connection; topics send through its [`outbound`]. It must never know
-//! how entries are stored or which consumer gets them: it turns commands into calls of a topic or of the namespace
-//! module, and errors into the protocol's own.
+//! The broker's accept loop calls this crate for each connection, and topics send to clients through
+//! [`outbound`]. The crate turns commands into calls to topics and to the namespace module, and errors into
+//! protocol errors. It must never depend on how entries are stored or on which consumer receives them.
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 mod auth;
 mod compat;

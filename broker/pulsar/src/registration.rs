@@ -1,4 +1,4 @@
-//! Registers Pulsar's protocol with a broker.
+//! Registers the Pulsar protocol with a broker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use magnetar_proto::pulsar::{api, frame};
 use super::connection;
 use crate::outbound::slow_clients::SlowClients;
 
-/// Pulsar's binary protocol on one broker.
+/// The implementation of Pulsar's binary protocol on one broker.
 pub struct PulsarProtocol;
 
 impl PulsarProtocol {
@@ -64,7 +64,7 @@ impl ConnectionHandler for Handler {
 }
 
 impl Greeting for PulsarProtocol {
-    /// Clients start with two lengths and then the command type CONNECT.
+    /// Returns whether the bytes start a CONNECT frame: two length fields, then the command type CONNECT.
     fn matches(&self, first_bytes: &[u8]) -> bool {
         matches!(first_bytes, [0, _, _, _, 0, _, _, _, 0x08, 0x02])
     }
@@ -74,7 +74,7 @@ impl Greeting for PulsarProtocol {
     }
 
     fn right_port(&self, broker: &Owner) -> String {
-        format!("Pulsar's clients (pulsar://) use port {}", port_of(&broker.broker_url))
+        format!("Pulsar clients (pulsar://) must use port {}", port_of(&broker.broker_url))
     }
 
     fn encode_error(&self, reason: String) -> Vec<u8> {

@@ -1,3 +1,4 @@
-//! The audit log: one line for each change, with who asked for it from where, and what differs before and after.
+//! Writes the audit log: one line per change, with the caller, the caller's address, and the values before
+//! and after.
 
 pub use magnetar_broker_core::access::audit::log;

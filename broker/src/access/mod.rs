@@ -1,4 +1,4 @@
-//! The check point: who is calling, and whether they may do what they ask for. The default is no.
+//! Authenticates callers and checks their permissions. Access is denied by default.
 
 pub mod audit;
 

@@ -1,4 +1,5 @@
-//! What a broker serves from: records, policies, topics, and the way to the other brokers of its cluster.
+//! Provides the state that a broker serves requests from: metadata, policies, topics, and the client for the
+//! cluster's other brokers.
 
 pub mod peers;
 

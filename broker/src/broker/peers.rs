@@ -1,3 +1,4 @@
-//! The other brokers of the cluster, called at their HTTP ports: for what only the owner of a topic or of a bundle can do.
+//! Calls the cluster's other brokers on their HTTP ports, for operations that only the owner of a topic or
+//! bundle can perform.
 
 pub use magnetar_broker_core::service::peers::{PeerAnswer, PeerClient, Unreachable};

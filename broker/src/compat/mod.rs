@@ -1,7 +1,8 @@
-//! Items that release ec3e3f6 made public and that the broker does not use under these names.
+//! Keeps the items that release ec3e3f6 made public and that the broker does not use under these names.
 //!
-//! Only code written against that release uses this module, through re-exports at the released paths. No other
-//! module of the crate may depend on it. Methods live in the `compat` module of the crate that defines their type.
+//! Only code written against that release uses this module, through re-exports at the released paths. No
+//! other module of the crate may depend on it. Methods live in the `compat` module of the crate that defines
+//! their type.
 
 use std::sync::Arc;
 
@@ -21,9 +22,9 @@ pub mod peer;
 #[cfg(test)]
 mod tests;
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exports a deprecated item at its released path")]
 pub use magnetar_broker_core::namespace::compat::follow;
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use magnetar_broker_topic::compat::{ENTRY_FILTERS, are_entry_filters};
 
 #[deprecated(note = "use `namespace::Peers`")]
@@ -47,13 +48,13 @@ pub type Connections = service::Connections;
 #[deprecated(note = "use `namespace::PolicyCache`")]
 pub type RecentPolicies = PolicyCache;
 
-/// A source of policies that reads the store at every call.
+/// A policy source that reads the metadata store on every call.
 #[deprecated(note = "use `namespace::PolicyCache`")]
 pub struct StoredPolicies(pub NamespaceStore);
 
 #[expect(deprecated, reason = "the type itself is deprecated")]
 impl StoredPolicies {
-    /// Returns the rule for new schemas of a topic.
+    /// Returns the policies that decide whether the topic accepts a new schema.
     pub async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, StoreError> {
         PolicyCache::new(self.0.clone()).schema_rule(topic).await
     }
@@ -66,10 +67,10 @@ impl PolicySource for StoredPolicies {
     }
 }
 
-/// Serves one connection of Pulsar's protocol without TLS until it ends.
+/// Serves one plaintext Pulsar connection until it ends.
 ///
-/// The id is ignored: the broker numbers the connection itself, so that it cannot collide with another one.
-#[deprecated(note = "`service::Broker` serves the connections to its ports")]
+/// The connection id is ignored: the broker assigns its own id, so that ids cannot collide.
+#[deprecated(note = "use `service::Broker`, which serves the connections to its ports")]
 pub async fn serve(service: Arc<service::BrokerService>, stream: Stream, _connection: ConnectionId) {
     let link = Link::plain(&stream.peer);
     if !service.access.is_on() {

@@ -1,4 +1,4 @@
-//! Single calls to the HTTP port of another broker, without TLS or credentials.
+//! Sends single requests to the HTTP port of another broker, without TLS or credentials.
 
 use std::io;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use magnetar_common::Environment;
 
-/// The time limit for one call. Unloading a bundle takes seconds when its bookies are slow.
+/// Timeout for one call. Unloading a bundle takes seconds when its bookies are slow.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The size limit for an answer. The statistics of a topic with many clients fit.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a response body. Fits the statistics of a topic with many clients.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// The answer of another broker.
+/// The HTTP response from another broker.
 #[derive(Debug)]
 pub struct PeerAnswer {
     pub status: u16,
@@ -32,7 +32,8 @@ impl PeerAnswer {
     }
 }
 
-/// Makes one call, without retries and without following redirects. `path` is absolute and already percent-encoded.
+/// Sends one HTTP request, without retries and without following redirects. `path` is absolute and already
+/// percent-encoded.
 pub async fn call(
     environment: &Environment,
     http_url: &str,
@@ -53,10 +54,10 @@ pub async fn call(
         let stream = environment.network.connect(host).await?;
         let stream = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
         let (mut sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
-        // The task ends with the answer, or when this call is cancelled.
+        // The task ends when the response has been read, or when this call is cancelled.
         tokio::spawn(connection);
         let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
-        let body = to_bytes(Body::new(body), ANSWER_BYTES_MAX).await;
+        let body = to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await;
         let body = body.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         let location = head.headers.get(header::LOCATION).and_then(|value| value.to_str().ok());
         Ok(PeerAnswer {
@@ -66,7 +67,7 @@ pub async fn call(
         })
     };
     tokio::select! {
-        answer = exchange => answer,
+        response = exchange => response,
         () = environment.clock.sleep(TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
     }
 }

@@ -73,7 +73,7 @@ async fn a_peer_call_returns_a_redirect_with_its_chunked_body() {
     assert_eq!(answer.location(), Some(("http://other:80".into(), "/a?b".into())));
 }
 
-/// Reports each call of `changed`.
+/// A policy source that reports each call of `changed` on a channel.
 struct Observed(StoredPolicies, mpsc::UnboundedSender<()>);
 
 impl PolicySource for Observed {

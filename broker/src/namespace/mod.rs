@@ -1,4 +1,4 @@
-//! The records of clusters, tenants, namespaces and topics, the topics in memory, and which broker serves what.
+//! Manages the metadata of clusters, tenants, namespaces and topics, the loaded topics, and bundle ownership.
 
 pub mod topic_list;
 
@@ -12,5 +12,5 @@ pub use magnetar_broker_core::namespace::{
     is_heartbeat, recording, topic_policies_key, version_bytes, version_of,
 };
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use crate::compat::{BrokerRecord, BundleStats, Listener, Neighbours};

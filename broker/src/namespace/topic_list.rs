@@ -1,3 +1,4 @@
-//! Lists of a namespace's topics as clients ask for them: filtered by a pattern, with a hash to compare.
+//! Filters a namespace's topic list by a client's pattern, and computes the hash with which clients detect
+//! changes.
 
 pub use magnetar_broker_core::namespace::topic_list::{compile, hash, is_system, matches};

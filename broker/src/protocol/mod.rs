@@ -1,6 +1,7 @@
-//! Pulsar's binary protocol, server side: one connection is a reader task, a writer task and short-lived request tasks.
+//! Provides the server side of Pulsar's binary protocol. Each connection has a reader task, a writer task and
+//! short-lived request tasks.
 
 pub mod outbound;
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exports a deprecated item at its released path")]
 pub use crate::compat::serve;

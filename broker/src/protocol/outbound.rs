@@ -1,4 +1,4 @@
-//! The way out of the broker to one client: a byte-accounted queue that one writer task drains.
+//! Provides the send queue to one client, which counts its bytes and is drained by one writer task.
 
 pub use magnetar_broker_pulsar::outbound::{
     ClientInfo, Connection, ConnectionId, HARD_CAP_BYTES, HIGH_WATER_BYTES, LOW_WATER_BYTES, Outbound,

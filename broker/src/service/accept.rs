@@ -1,4 +1,5 @@
-//! Takes connections, one task for each. A peer that must prove itself has [`ADMISSION_TIME`] for all of it.
+//! Accepts connections and spawns one task for each. A client must complete the TLS handshake and
+//! authentication within [`ADMISSION_TIME`].
 
 use std::io;
 use std::sync::Arc;
@@ -16,17 +17,17 @@ use super::http::HttpGreeting;
 use super::ports::BoundPort;
 use super::wrong_port;
 
-/// After a failed accept, so that a lasting cause does not take a whole core.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, so that a persistent error does not consume a whole CPU core.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts the connections on all ports of one protocol, or on those for HTTP.
+/// The accept loop for all ports of one protocol, or for the HTTP ports.
 pub(super) struct Acceptor {
     service: Arc<BrokerService>,
-    /// `None` for HTTP.
+    /// The protocol that is served on these ports, or `None` for HTTP.
     protocol: Option<Arc<dyn Protocol>>,
     handler: Arc<dyn ConnectionHandler>,
     stop: Signal,
-    /// Held by each connection.
+    /// Counts the open connections. Each connection holds a guard of this gate.
     gate: Gate,
     refusals: Refusals,
 }
@@ -43,7 +44,7 @@ impl Acceptor {
         Arc::new(Self { service, protocol, handler, stop, gate, refusals: Refusals::default() })
     }
 
-    /// Runs until `stop` is given; connections already taken go on.
+    /// Accepts connections until `stop` is signalled. Connections that were already accepted stay open.
     pub(super) async fn run(self: Arc<Self>, mut ports: Vec<BoundPort>) {
         let quic = Vec::from_iter(ports.iter_mut().filter_map(|port| port.quic.take()));
         let quic = join_all(quic.into_iter().map(|listener| self.accept_quic(listener)));
@@ -59,13 +60,13 @@ impl Acceptor {
         loop {
             match port.listener.accept().await {
                 Ok(stream) => {
-                    if let Some(place) = self.enter() {
-                        tokio::spawn(Arc::clone(self).open(stream, port.tls.clone(), place));
+                    if let Some(slot) = self.enter() {
+                        tokio::spawn(Arc::clone(self).open(stream, port.tls.clone(), slot));
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
-                    self.service.clock.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "could not accept a connection; retrying");
+                    self.service.clock.sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -73,11 +74,11 @@ impl Acceptor {
 
     async fn accept_quic(self: &Arc<Self>, listener: quic::Listener) {
         while let Some(incoming) = listener.accept().await {
-            if let Some(place) = self.enter() {
-                tokio::spawn(Arc::clone(self).open_quic(incoming, place));
+            if let Some(slot) = self.enter() {
+                tokio::spawn(Arc::clone(self).open_quic(incoming, slot));
             }
         }
-        tracing::error!("QUIC is not served any more: its socket has failed; restart the broker");
+        tracing::error!("the QUIC socket failed; QUIC connections are not accepted until the broker is restarted");
     }
 
     fn enter(&self) -> Option<GateGuard> {
@@ -89,14 +90,14 @@ impl Acceptor {
             tracing::warn!(
                 refused,
                 connections_max,
-                "connections are refused: there are as many as the memory of this broker is meant for; give it more, or start \
-                 another broker"
+                "rejecting new connections: the broker has reached the connection limit that is derived \
+                 from its memory; give it more memory, or start another broker"
             );
         }
         None
     }
 
-    async fn open(self: Arc<Self>, stream: Stream, tls: Option<Arc<TlsServer>>, place: GateGuard) {
+    async fn open(self: Arc<Self>, stream: Stream, tls: Option<Arc<TlsServer>>, slot: GateGuard) {
         let (deadline, plain) = (self.deadline(), Link::plain(&stream.peer));
         let served = self.protocol.as_ref().map_or(&HttpGreeting as _, |protocol| protocol.greeting());
         let checked = tokio::select! {
@@ -109,12 +110,13 @@ impl Acceptor {
             None => Some((stream, plain)),
         };
         if let Some((stream, link)) = opened {
-            self.serve(stream, link, deadline, place).await;
+            self.serve(stream, link, deadline, slot).await;
         }
     }
 
-    /// Each stream is a connection of the protocol, with a CONNECT of its own.
-    async fn open_quic(self: Arc<Self>, incoming: quic::Incoming, _place: GateGuard) {
+    /// Serves a QUIC connection. Each of its streams is treated as a separate protocol connection, with its
+    /// own CONNECT.
+    async fn open_quic(self: Arc<Self>, incoming: quic::Incoming, _slot: GateGuard) {
         let deadline = self.deadline();
         let Some(connection) = self.handshake("over QUIC", incoming.handshake()).await else { return };
         let streams = Gate::new();
@@ -131,9 +133,9 @@ impl Acceptor {
                 stream = connection.accept() => stream,
             };
             let Ok(stream) = stream else { return };
-            if let Some(place) = self.enter() {
+            if let Some(slot) = self.enter() {
                 let serving =
-                    Arc::clone(&self).serve(stream, connection.link.clone(), self.deadline(), place);
+                    Arc::clone(&self).serve(stream, connection.link.clone(), self.deadline(), slot);
                 let in_use = streams.enter();
                 tokio::spawn(async move {
                     serving.await;
@@ -149,16 +151,17 @@ impl Acceptor {
             () = self.service.clock.sleep(ADMISSION_TIME) => Err(io::ErrorKind::TimedOut.into()),
             () = self.stop.given() => return None,
         };
-        // Probes of load balancers connect and leave.
+        // An early end of the stream is not logged, because the health checks of load balancers connect and
+        // disconnect immediately.
         if let Err(error) = &done
             && error.kind() != io::ErrorKind::UnexpectedEof
         {
-            tracing::info!(peer, %error, "a TLS handshake failed");
+            tracing::info!(peer, %error, "the TLS handshake failed; closing the connection");
         }
         done.ok()
     }
 
-    async fn serve(self: Arc<Self>, stream: Stream, link: Link, deadline: Duration, _place: GateGuard) {
+    async fn serve(self: Arc<Self>, stream: Stream, link: Link, deadline: Duration, _slot: GateGuard) {
         if !self.service.access.is_on() {
             link.admitted.give();
         }

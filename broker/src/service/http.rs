@@ -1,4 +1,4 @@
-//! Serves the admin REST, the metrics and the console on the HTTP ports.
+//! Serves the admin REST API, the metrics and the console on the HTTP ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,8 @@ pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
 pub(super) struct HttpHandler {
     router: Router,
     clock: SharedClock,
-    /// After this signal, a connection is closed as soon as its current request is answered.
+    /// The shutdown signal. After it fires, each connection is closed as soon as its current request is
+    /// complete.
     stop: Signal,
 }
 
@@ -68,7 +69,7 @@ impl Greeting for HttpGreeting {
     }
 
     fn right_port(&self, broker: &Owner) -> String {
-        format!("HTTP (the admin REST, the console) is on port {}", port_of(&broker.http_url))
+        format!("HTTP (the admin REST API and the console) is on port {}", port_of(&broker.http_url))
     }
 
     fn encode_error(&self, reason: String) -> Vec<u8> {

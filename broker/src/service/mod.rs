@@ -1,7 +1,7 @@
-//! Starts and stops a broker: listeners, topics over ledgers, and the tasks that look after them.
+//! Starts and stops a broker: its listeners, its topics and its background tasks.
 //!
-//! `deploy` and tests start a [`Broker`]. It must never know of single commands or requests: the fronts work on the
-//! [`BrokerService`] that it puts together.
+//! `deploy` and tests start a [`Broker`]. This module must never depend on individual commands or requests;
+//! the protocol handlers serve those, using the [`BrokerService`] that this module assembles.
 
 mod accept;
 #[cfg(test)]
@@ -18,5 +18,5 @@ mod wrong_port;
 
 pub use start::{Broker, StartError};
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use crate::compat::{BrokerService, Connections, peer};

@@ -23,7 +23,7 @@ pub(super) struct BoundPort {
 }
 
 pub(super) struct Ports {
-    /// The protocols that have at least one port.
+    /// The protocols that have at least one port, each with its bound ports.
     pub(super) of_protocols: Vec<(Arc<dyn Protocol>, Vec<BoundPort>)>,
     pub(super) http: Vec<BoundPort>,
 }
@@ -45,7 +45,8 @@ impl Ports {
         Ok(Ports { of_protocols, http: binder.bind(http::ports(config), Peers::Operators).await? })
     }
 
-    /// Tells each protocol which ports it got.
+    /// Registers each protocol with the ports that were bound for it, and returns the registrations by
+    /// protocol name.
     pub(super) async fn register(
         &self,
         config: &BrokerConfig,
@@ -59,10 +60,10 @@ impl Ports {
         Ok(registrations)
     }
 
-    /// Pulsar's ports are part of a broker's identity in the metadata store.
+    /// Returns the Pulsar protocol's ports, which are part of the broker's identity in the metadata store.
     pub(super) fn of_pulsar(&self) -> &[BoundPort] {
         let found = self.of_protocols.iter().find(|(protocol, _)| protocol.name() == PulsarProtocol::NAME);
-        &found.expect("Pulsar's protocol always has a port").1
+        &found.expect("the Pulsar protocol always has a port").1
     }
 
     pub(super) fn advertised(&self, host: &str) -> Owner {
@@ -80,7 +81,7 @@ impl Ports {
 struct Binder<'a> {
     config: &'a BrokerConfig,
     network: &'a dyn Network,
-    /// All TCP ports share one TLS server.
+    /// The TLS server that all TCP ports share, if TLS is configured.
     tls: Option<Arc<TlsServer>>,
 }
 
@@ -109,7 +110,8 @@ fn tls_server(
     protocol: Option<&'static [u8]>,
 ) -> Result<Option<Arc<TlsServer>>, StartError> {
     let Some(tls) = &config.tls else { return Ok(None) };
-    // As a method of authentication certificates are one among several; otherwise they are the condition to connect.
+    // If certificates are an authentication method, a client may use another method instead, so they are
+    // optional. Otherwise a configured client CA makes them mandatory.
     let optional_certificates = config.auth.as_ref().is_some_and(|auth| auth.certificates);
     Ok(Some(Arc::new(TlsServer::offering(tls.files.clone(), Offer { optional_certificates, protocol })?)))
 }

@@ -1,4 +1,4 @@
-//! The list of the broker's wire protocols. A new protocol is added here, and nowhere else in this crate.
+//! Lists the broker's wire protocols. A new protocol is added here, and nowhere else in this crate.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Producers and consumers of another broker's topic: two brokers and three bookies in the process.
+//! Tests producers and consumers on a topic that another broker owns, with two brokers and three bookies in
+//! one process.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,24 +28,24 @@ use tokio::task::unconstrained;
 
 use super::Broker;
 
-/// A test that waits this long has failed.
+/// Timeout for every wait in these tests. Reaching it means that the test has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Links {
+enum LinkState {
     Working,
-    /// Requests arrive, and answers are held back.
-    Deaf,
-    /// The open connections break.
+    /// Requests are delivered, but responses are held back.
+    ResponsesStalled,
+    /// All open connections are broken.
     Cut,
 }
 
-/// TCP whose outgoing connections a test can disturb.
-struct Unreliable(watch::Sender<Links>);
+/// A TCP network whose outgoing connections a test can stall or break.
+struct UnreliableNetwork(watch::Sender<LinkState>);
 
-impl Network for Unreliable {
+impl Network for UnreliableNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let Stream { mut reader, mut writer, peer } = TcpNetwork.connect(address).await?;
@@ -58,7 +59,7 @@ impl Network for Unreliable {
                         _ = links.changed() => {}
                         _ = copy(&mut reader, &mut to_receive) => return,
                     }
-                    if *links.borrow_and_update() == Links::Deaf {
+                    if *links.borrow_and_update() == LinkState::ResponsesStalled {
                         links.changed().await.expect("the network outlives its connections");
                     }
                 };
@@ -76,10 +77,11 @@ impl Network for Unreliable {
     }
 }
 
-/// The tests use the first broker. The second one owns the namespace's only bundle at the start.
+/// A cluster of two brokers. The tests connect through the first one, and the second one initially owns the
+/// namespace's only bundle.
 struct TwoBrokers {
     brokers: Vec<Broker>,
-    network: Arc<Unreliable>,
+    network: Arc<UnreliableNetwork>,
     topic: TopicName,
     _bookies: Bookies,
 }
@@ -87,7 +89,7 @@ struct TwoBrokers {
 impl TwoBrokers {
     async fn start() -> Self {
         let bookies = Bookies::start(3).await;
-        let network = Arc::new(Unreliable(watch::Sender::new(Links::Working)));
+        let network = Arc::new(UnreliableNetwork(watch::Sender::new(LinkState::Working)));
         let unreliable = Environment { network: Arc::clone(&network) as _, ..Environment::system() };
         let mut brokers = Vec::new();
         for environment in [unreliable, Environment::system()] {
@@ -126,11 +128,11 @@ impl TwoBrokers {
         assert!(self.brokers[broker].service().ownership.is_owned(&self.topic));
     }
 
-    async fn producer(&self) -> Sending {
+    async fn producer(&self) -> TestProducer {
         let (sender, events) = mpsc::unbounded_channel();
         let opened =
             Producer::open(self.brokers[0].service(), &self.topic, ProducerOptions::default(), sender);
-        Sending { producer: opened.await.expect("a producer"), events }
+        TestProducer { producer: opened.await.expect("a producer"), events }
     }
 
     async fn consumer(&self) -> Consumer {
@@ -144,7 +146,7 @@ impl TwoBrokers {
         Consumer::subscribe(self.brokers[0].service(), &self.topic, options).await.expect("a consumer")
     }
 
-    /// Returns the numbers of all messages up to a position.
+    /// Returns the numbers of all stored messages up to and including the position `last`.
     async fn stored_up_to(&self, last: Position) -> Vec<u64> {
         let mut consumer = self.consumer().await;
         consumer.grant(u32::MAX);
@@ -158,7 +160,7 @@ impl TwoBrokers {
         }
     }
 
-    /// Returns the numbers of messages that the topic has stored and delivered since it was loaded.
+    /// Returns how many messages the topic has stored and delivered since it was loaded.
     async fn counters(&self, owner: usize) -> (u64, u64) {
         let handle = self.brokers[owner].service().topics.get(&self.topic).expect("a loaded topic");
         let stats = handle.stats().await.expect("statistics");
@@ -166,12 +168,12 @@ impl TwoBrokers {
     }
 }
 
-struct Sending {
+struct TestProducer {
     producer: Producer,
     events: mpsc::UnboundedReceiver<ProducerEvent>,
 }
 
-impl Sending {
+impl TestProducer {
     async fn send(&mut self, numbers: Range<u64>) {
         for number in numbers {
             self.producer.send(number, message(number, 0)).await;
@@ -185,7 +187,7 @@ impl Sending {
         }
     }
 
-    /// Checks that the entries are confirmed in order at rising positions, and returns the last position.
+    /// Checks that the entries are confirmed in order at increasing positions, and returns the last position.
     async fn confirmed(&mut self, numbers: Range<u64>) -> Position {
         let mut last = None;
         for number in numbers {
@@ -264,11 +266,11 @@ async fn entries_without_a_receipt_are_sent_again_in_order_after_the_connection_
     let mut sending = two.producer().await;
     sending.send(0..10).await;
     sending.confirmed(0..10).await;
-    two.network.0.send_replace(Links::Deaf);
-    // The owner stores all of them although no receipt comes back, so they are pipelined.
+    two.network.0.send_replace(LinkState::ResponsesStalled);
+    // The owner stores all entries although no receipt arrives, which shows that they are pipelined.
     sending.send(10..20).await;
     until(async || two.counters(1).await.0 == 20).await;
-    two.network.0.send_replace(Links::Cut);
+    two.network.0.send_replace(LinkState::Cut);
     sending.send(20..30).await;
     let last = sending.confirmed(10..30).await;
     assert_eq!(two.stored_up_to(last).await, Vec::from_iter((0..20).chain(10..30)));
@@ -278,13 +280,13 @@ async fn entries_without_a_receipt_are_sent_again_in_order_after_the_connection_
 async fn a_producer_waits_when_its_window_is_full() {
     let two = TwoBrokers::start().await;
     let mut sending = two.producer().await;
-    two.network.0.send_replace(Links::Deaf);
+    two.network.0.send_replace(LinkState::ResponsesStalled);
     let mut sent = 0;
     while unconstrained(sending.producer.send(sent, message(sent, 50_000))).now_or_never().is_some() {
         sent += 1;
         assert!(sent < 100, "the producer keeps 5 MB");
     }
-    two.network.0.send_replace(Links::Cut);
+    two.network.0.send_replace(LinkState::Cut);
     sending.confirmed(0..sent).await;
 }
 
@@ -340,9 +342,9 @@ async fn a_consumer_continues_behind_its_acknowledgements_after_a_move_or_a_brok
     for (step, owner) in (1..).zip([None, Some(0), Some(1)]) {
         match owner {
             Some(owner) => two.move_to(owner).await,
-            None => drop(two.network.0.send_replace(Links::Cut)),
+            None => drop(two.network.0.send_replace(LinkState::Cut)),
         }
-        // The consumer learns only now that it has to subscribe again.
+        // This acknowledgement is the first call that makes the consumer subscribe again.
         consumer.acknowledge(up_to(last)).await.expect("a durable acknowledgement");
         consumer.grant(10);
         last = receive_numbers(&mut consumer, step * 10..step * 10 + 10).await;

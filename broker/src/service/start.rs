@@ -1,4 +1,4 @@
-//! Start and end of a broker.
+//! Starts a broker and shuts it down.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,35 +37,40 @@ use super::http::HttpHandler;
 use super::ports::Ports;
 use super::protocols;
 
-/// Counts the starts of brokers: part of the producer names that they make up (as in Pulsar).
-const PRODUCER_NAMES: &str = "/counters/producer-name";
+/// The metadata key of the counter of broker starts. As in Pulsar, its value is part of generated producer
+/// names.
+const PRODUCER_NAME_COUNTER: &str = "/counters/producer-name";
 
-/// Topics that a broker compacts at the same time: each may take a quarter of a GiB for its keys.
-const COMPACTIONS: usize = 2;
+/// Maximum number of topics that a broker compacts concurrently. Each compaction may use 256 MiB for its
+/// keys.
+const CONCURRENT_COMPACTIONS_MAX: usize = 2;
 
-/// Closing topics flushes cursors to the bookies; what is not done by then is recovered at the next start. Together
-/// with the two below it keeps a shutdown under 4 s.
-const TOPICS_PATIENCE: Duration = Duration::from_millis(2_500);
+/// Timeout for closing all topics at shutdown, which flushes their cursors to the bookies. Topics that are
+/// still open are recovered at their next load. Together with the next timeouts, it keeps a shutdown under 4
+/// s.
+const CLOSE_TOPICS_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// For the last frames of each connection to leave.
-const CONNECTIONS_PATIENCE: Duration = Duration::from_millis(700);
+/// Timeout for writing each connection's last frames at shutdown.
+const CLOSE_CONNECTIONS_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// For those that are cut off to be gone.
-const ABORT_PATIENCE: Duration = Duration::from_millis(100);
+/// Timeout for aborted connections to end at shutdown.
+const ABORT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// For HTTP requests under way.
-const HTTP_PATIENCE: Duration = Duration::from_millis(300);
+/// Timeout for HTTP requests in progress to complete at shutdown.
+const HTTP_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// For handing over every bundle of a cluster's broker; those that are not by then are free when the lease ends.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for handing over all bundles to other brokers at shutdown. The remaining bundles are released when
+/// the lease ends.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After that clients still look their topics up here before the sockets close.
-const LOOKUP_PATIENCE: Duration = Duration::from_millis(500);
+/// Time for which the broker keeps serving lookups after it has handed over its bundles, so that clients can
+/// find the new owners.
+const LOOKUP_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// For ending the lease.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for revoking the broker's lease at shutdown.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a broker did not start; the text says what to do.
+/// The reason why a broker could not start. The message states how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -74,13 +79,13 @@ pub enum StartError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Auth(#[from] ConfigError),
-    #[error("cannot write the records of cluster {cluster}: {source}")]
+    #[error("cannot write the metadata of cluster {cluster}: {source}")]
     Bootstrap { cluster: String, source: StoreError },
-    #[error("cannot join the brokers of cluster {cluster}: {source}")]
+    #[error("cannot join cluster {cluster}: {source}")]
     Join { cluster: String, source: StoreError },
 }
 
-/// A running broker. Dropping it leaves its tasks running: call [`Broker::shutdown`].
+/// A running broker. Dropping it leaves its tasks running; call [`Broker::shutdown`] to stop them.
 pub struct Broker {
     service: Arc<BrokerService>,
     broker_addr: SocketAddr,
@@ -89,15 +94,15 @@ pub struct Broker {
     connections: Gate,
     http_connections: Gate,
     accepting: Vec<JoinHandle<()>>,
-    /// The registration of each protocol that has a port, by its name.
+    /// The registration of each protocol that has a port, by protocol name.
     registrations: BTreeMap<&'static str, Registration>,
-    /// Tells topics of changed policies.
+    /// The task that notifies topics of policy changes.
     following: JoinHandle<()>,
 }
 
 impl Broker {
-    /// Binds its ports, writes a new cluster's records, and serves. Nothing is left behind when it fails, but those
-    /// records may be.
+    /// Starts a broker: binds its ports, writes the initial metadata if the cluster is new, and begins to
+    /// serve. On failure, only that metadata may be left behind.
     #[magnetar_common::boxed]
     pub async fn start(
         config: BrokerConfig,
@@ -116,7 +121,7 @@ impl Broker {
         let broker_addr = ports.of_pulsar()[0].listener.local_addr();
         let http_addr = ports.http[0].listener.local_addr();
         let advertised = ports.advertised(&config.advertised_host());
-        write_first_records(&config, &metadata, &advertised).await?;
+        write_initial_metadata(&config, &metadata, &advertised).await?;
 
         let entries = Arc::new(EntryStore::default());
         let shared = Arc::clone(&entries) as Arc<dyn StoreElsewhere>;
@@ -183,7 +188,8 @@ impl Broker {
             accepting.push(tokio::spawn(acceptor.run(bound)));
         }
         let (served, stop, gate) = (Arc::clone(&service), stop_accepting.clone(), http_connections.clone());
-        // Routes take milliseconds to build, and the start need not wait: their port is bound already.
+        // Building the routes takes milliseconds, so it runs in the background. The HTTP ports are already
+        // bound.
         accepting.push(tokio::spawn(async move {
             let handler = Arc::new(HttpHandler::new(&served, &stop));
             Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
@@ -196,7 +202,7 @@ impl Broker {
         tokio::spawn(unloaded::look_after(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(controller::look_after(Arc::clone(&service), stop_accepting.clone()));
         if let Some(cluster) = &service.cluster {
-            // From here on others send clients here.
+            // Once this broker is registered, other brokers redirect clients to it.
             let peers = Arc::new(service.peers.clone());
             let registered = cluster.register(&service.topics, peers).await;
             registered.map_err(|error| StartError::Join { cluster: name, source: error.into() })?;
@@ -217,17 +223,17 @@ impl Broker {
         })
     }
 
-    /// Where the binary protocol is served.
+    /// Returns the local address of the plaintext Pulsar port.
     pub fn broker_addr(&self) -> SocketAddr {
         self.broker_addr
     }
 
-    /// Where HTTP is served.
+    /// Returns the local address of the plaintext HTTP port.
     pub fn http_addr(&self) -> SocketAddr {
         self.http_addr
     }
 
-    /// `host:port` as Kafka's clients are told it, without and with TLS.
+    /// Returns the `host:port` that is advertised to Kafka clients, without TLS and with TLS.
     pub fn kafka_addresses(&self) -> [Option<String>; 2] {
         let registration = self.registrations.get(KafkaProtocol::NAME).cloned().unwrap_or_default();
         [registration.address, registration.tls_address]
@@ -237,47 +243,51 @@ impl Broker {
         &self.service
     }
 
-    /// Takes no more connections, closes all topics (their clients get CLOSE_PRODUCER and CLOSE_CONSUMER; cursors are
-    /// flushed), then all connections. Takes less than 4 s, whatever does not answer. A cluster's broker hands its bundles
-    /// over first, while it still takes connections, and may take 17 s in all.
+    /// Shuts the broker down: stops accepting connections, closes all topics (their clients receive
+    /// CLOSE_PRODUCER and CLOSE_CONSUMER, and cursors are flushed), and then closes all connections. Takes
+    /// less than 4 s, even if bookies or clients do not respond. A broker in a cluster first hands over its
+    /// bundles, while it still accepts connections, and may take 17 s in total.
     pub async fn shutdown(self) {
         if let Some(cluster) = &self.service.cluster {
             let clock = &self.service.clock;
             tokio::select! {
                 () = cluster.drain() => {}
-                () = clock.sleep(DRAIN_PATIENCE) => tracing::warn!("not every bundle was handed over in time"),
+                () = clock.sleep(DRAIN_TIMEOUT) => tracing::warn!("timed out handing over bundles at shutdown; the remaining bundles are released when \
+                     the lease ends"),
             }
             if self.service.connections.count() > 0 {
-                clock.sleep(LOOKUP_PATIENCE).await;
+                clock.sleep(LOOKUP_GRACE_PERIOD).await;
             }
         }
         self.stop_accepting.give();
         self.following.abort();
-        if tokio::time::timeout(TOPICS_PATIENCE, self.service.topics.shutdown()).await.is_err() {
-            tracing::warn!("not every topic closed in time; those are recovered when they are loaded again");
+        if tokio::time::timeout(CLOSE_TOPICS_TIMEOUT, self.service.topics.shutdown()).await.is_err() {
+            tracing::warn!("timed out closing topics at shutdown; the remaining topics are recovered when they are \
+                 next loaded");
         }
         for connection in self.service.connections.all() {
             connection.close();
         }
-        let mut patience = CONNECTIONS_PATIENCE;
-        while tokio::time::timeout(patience, self.connections.empty()).await.is_err() {
-            // A writer looks at that first. One more may have come in while those before it were told.
+        let mut timeout = CLOSE_CONNECTIONS_TIMEOUT;
+        while tokio::time::timeout(timeout, self.connections.empty()).await.is_err() {
+            // Aborting also interrupts a blocked write. It is repeated because a new connection may have
+            // registered while the others were being closed.
             self.service.connections.all().iter().for_each(|connection| connection.abort());
-            patience = ABORT_PATIENCE;
+            timeout = ABORT_TIMEOUT;
         }
-        let _ = tokio::time::timeout(HTTP_PATIENCE, self.http_connections.empty()).await;
-        // They stop at the signal, which was given first.
+        let _ = tokio::time::timeout(HTTP_TIMEOUT, self.http_connections.empty()).await;
+        // The accept loops stop on the signal that was sent above.
         futures::future::join_all(self.accepting).await;
         if let Some(cluster) = &self.service.cluster {
             tokio::select! {
                 () = cluster.stop() => {}
-                () = self.service.clock.sleep(LEAVE_PATIENCE) => {}
+                () = self.service.clock.sleep(LEAVE_TIMEOUT) => {}
             }
         }
     }
 }
 
-async fn write_first_records(
+async fn write_initial_metadata(
     config: &BrokerConfig,
     metadata: &SharedMetadata,
     advertised: &Owner,
@@ -306,7 +316,7 @@ async fn loader(
     unused: mpsc::UnboundedSender<Arc<str>>,
 ) -> Result<Arc<dyn LoadTopic>, StartError> {
     let start = metadata
-        .next_sequence(PRODUCER_NAMES)
+        .next_sequence(PRODUCER_NAME_COUNTER)
         .await
         .map_err(|error| bootstrap_error(config, error.into()))?;
     Ok(Arc::new(Loader(TopicEnv {
@@ -324,7 +334,7 @@ async fn loader(
         policies,
         tail_budget: Arc::new(TailBudget::new(config.tail_cache_bytes)),
         read_budget: Arc::new(TailBudget::new(config.read_ahead_bytes)),
-        compactions: Arc::new(Semaphore::new(COMPACTIONS)),
+        compactions: Arc::new(Semaphore::new(CONCURRENT_COMPACTIONS_MAX)),
         elsewhere: entries,
         groups,
         unused,

@@ -1,4 +1,4 @@
-//! A whole broker on real ports, without bookies.
+//! Tests a whole broker on real ports, without bookies.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn free_ports() -> BrokerConfig {
     BrokerConfig { broker_port: 0, http_port: 0, ..BrokerConfig::default() }
 }
 
-/// Connects and says CONNECT; gives the socket and the answer.
+/// Connects and sends CONNECT. Returns the socket and the response.
 async fn connect(address: SocketAddr) -> (TcpStream, Command) {
     let mut socket = TcpStream::connect(address).await.expect("a connection");
     let mut buffer = BytesMut::new();
@@ -43,12 +43,12 @@ async fn connect(address: SocketAddr) -> (TcpStream, Command) {
         if let Some(frame) = Decoder::new(MAX_FRAME_SIZE).decode(&mut buffer).expect("a frame") {
             return (socket, frame.command);
         }
-        assert_ne!(socket.read_buf(&mut buffer).await.expect("a read"), 0, "closed before an answer");
+        assert_ne!(socket.read_buf(&mut buffer).await.expect("a read"), 0, "the broker closed the connection without a response");
     }
 }
 
 #[tokio::test]
-async fn a_broker_serves_until_it_is_shut_down_and_then_hangs_up() {
+async fn a_broker_serves_until_it_is_shut_down_and_then_disconnects_clients() {
     let broker = start(free_ports()).await.expect("a start");
     let (mut socket, answer) = connect(broker.broker_addr()).await;
     assert!(matches!(answer, Command::Connected(_)), "{answer:?}");
@@ -64,7 +64,7 @@ async fn a_broker_serves_until_it_is_shut_down_and_then_hangs_up() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named_with_what_to_do() {
+async fn the_error_for_a_port_in_use_names_the_port_and_the_fix() {
     let first = start(free_ports()).await.expect("a start");
     for (broker_port, http_port, taken) in [
         (first.broker_addr().port(), 0, first.broker_addr()),
@@ -107,7 +107,7 @@ fn producer(encrypted: bool) -> AddProducer {
     }
 }
 
-/// Waits until the topic lets a producer in that does not encrypt, or does not.
+/// Waits until the topic accepts (if `allowed`) or rejects a producer that does not encrypt.
 async fn until_plain_producers(handle: &Handle, allowed: bool) {
     let waiting = async {
         while handle.add_producer(producer(false)).await.is_ok() != allowed {
@@ -115,11 +115,11 @@ async fn until_plain_producers(handle: &Handle, allowed: bool) {
         }
     };
     let waited = tokio::time::timeout(std::time::Duration::from_secs(20), waiting).await;
-    waited.expect("the topic is told of its policies");
+    waited.expect("the topic applies the changed policies before the timeout");
 }
 
 #[tokio::test]
-async fn a_topic_in_memory_is_told_of_policies_of_its_namespace_and_of_its_own() {
+async fn a_loaded_topic_applies_changed_namespace_and_topic_policies() {
     let broker = start(free_ports()).await.expect("a start");
     let service = Arc::clone(broker.service());
     let topic = "non-persistent://public/default/t".parse::<TopicName>().expect("a name");
@@ -131,7 +131,7 @@ async fn a_topic_in_memory_is_told_of_policies_of_its_namespace_and_of_its_own()
     };
     service.store.update_namespace(topic.namespace(), required).await.expect("a change");
     until_plain_producers(&handle, false).await;
-    handle.add_producer(producer(true)).await.expect("one that encrypts");
+    handle.add_producer(producer(true)).await.expect("an encrypting producer is accepted");
     let own = |record: &mut serde_json::Map<String, serde_json::Value>| {
         record.insert("encryption_required".into(), false.into());
     };

@@ -1,4 +1,5 @@
-//! Tells a client that has connected to the wrong port which one is right, in the protocol that its first bytes show.
+//! Detects a client that connected to the wrong port from its first bytes, and sends it an error in its own
+//! protocol that names the right port.
 
 use std::io::Cursor;
 use std::time::Duration;
@@ -11,11 +12,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::http::HttpGreeting;
 
-/// A client that sends nothing for this long is assumed to be at the right port. One at the wrong port has as long to read the
-/// error.
+/// Timeout for a client's first bytes, after which the client is assumed to be at the right port. Also the
+/// time that a client at the wrong port has to read the error.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the stream with all its bytes, or `None` if the client was sent an error. `served` describes the port.
+/// Checks that the client uses the protocol of this port, which `served` describes. Returns the stream with
+/// no bytes consumed, or `None` if the client was sent an error.
 pub(super) async fn check(
     mut stream: Stream,
     served: &dyn Greeting,
@@ -26,19 +28,20 @@ pub(super) async fn check(
     let read = tokio::time::timeout(TIMEOUT, stream.reader.read(&mut first)).await.unwrap_or(Ok(0)).ok()?;
     first.truncate(read);
     let expected = if is_tls { &TlsGreeting } else { served };
-    let Some(spoken) = recognize(&first, service).filter(|_| !expected.matches(&first)) else {
+    let Some(detected) = recognize(&first, service).filter(|_| !expected.matches(&first)) else {
         return Some(Stream { reader: Box::new(Cursor::new(first).chain(stream.reader)), ..stream });
     };
     let reason =
-        format!("this port is for {}; {}", served.clients(is_tls), spoken.right_port(&service.advertised));
-    tracing::warn!(peer = stream.peer, reason, "a client has dialled the wrong port");
-    let answer = async {
-        stream.writer.write_all(&spoken.encode_error(reason)).await?;
+        format!("this port is for {}; {}", served.clients(is_tls), detected.right_port(&service.advertised));
+    tracing::warn!(peer = stream.peer, reason, "a client connected to the wrong port; closing the connection");
+    let send_error = async {
+        stream.writer.write_all(&detected.encode_error(reason)).await?;
         stream.writer.shutdown().await?;
-        // Closing with unread bytes would reset the connection, and the answer with it.
+        // The input is drained, because closing with unread bytes would reset the connection and discard the
+        // error.
         tokio::io::copy(&mut stream.reader, &mut tokio::io::sink()).await
     };
-    let _ = tokio::time::timeout(TIMEOUT, answer).await;
+    let _ = tokio::time::timeout(TIMEOUT, send_error).await;
     None
 }
 
@@ -64,11 +67,12 @@ impl Greeting for TlsGreeting {
             Some((binary, http)) => {
                 format!("TLS is on port {} (pulsar+ssl://) and {} (https://)", port_of(binary), port_of(http))
             }
-            None => "TLS is off: dial without it, or start the broker with --tls-cert".to_owned(),
+            None => "TLS is disabled; connect without TLS, or start the broker with --tls-cert".to_owned(),
         }
     }
 
-    /// TLS has no frame for a text. Its clients report an HTTP answer as a server without TLS, and the log has the rest.
+    /// Encodes the error as an HTTP response, because TLS has no frame for text. TLS clients then report that
+    /// the server does not use TLS, and the broker's log has the details.
     fn encode_error(&self, reason: String) -> Vec<u8> {
         HttpGreeting.encode_error(reason)
     }

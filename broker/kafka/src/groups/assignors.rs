@@ -1,25 +1,26 @@
-//! Which member is to read which partition, where the coordinator decides that. No IO.
+//! Implements the server-side assignors, which distribute partitions among the members of a consumer group.
+//! No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Partitions by the id of their topic and their number.
+/// A set of partitions, each identified by topic id and partition number.
 pub(crate) type Partitions = BTreeSet<(u128, i32)>;
 
-/// A topic that a member reads.
+/// A topic that a member subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subscribed {
     pub(crate) id: u128,
-    /// As the member spells it.
+    /// The topic name as the member wrote it.
     pub(crate) name: String,
     pub(crate) partitions: i32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Assignor {
-    /// As even as can be, and as little moved as can be.
+    /// Distributes partitions as evenly as possible, and moves as few as possible.
     #[default]
     Uniform,
-    /// Of each topic the same numbers, so that topics can be joined by key.
+    /// Gives a member the same partition numbers of each topic, so that topics can be joined by key.
     Range,
 }
 
@@ -35,7 +36,8 @@ impl Assignor {
         }
     }
 
-    /// A share for each member, which is given with its topics and its share so far.
+    /// Returns the new assignment of each member, given each member's subscribed topics and current
+    /// assignment.
     pub(super) fn assign(self, members: &[(&[Subscribed], &Partitions)]) -> Vec<Partitions> {
         let topics = readers_by_topic(members);
         let mut shares = vec![Partitions::new(); members.len()];
@@ -49,7 +51,7 @@ impl Assignor {
     }
 }
 
-/// The partition count of each topic, and the positions of the members that subscribe to it.
+/// For each topic id, the partition count and the indexes of the members that subscribe to the topic.
 type Readers = BTreeMap<u128, (i32, Vec<usize>)>;
 
 fn readers_by_topic(members: &[(&[Subscribed], &Partitions)]) -> Readers {
@@ -57,7 +59,7 @@ fn readers_by_topic(members: &[(&[Subscribed], &Partitions)]) -> Readers {
     for (member, (subscribed, _)) in members.iter().enumerate() {
         for topic in *subscribed {
             let (partitions, readers) = topics.entry(topic.id).or_default();
-            // Members learn of more partitions one after the other.
+            // Members learn of added partitions at different times, so the highest count is used.
             *partitions = topic.partitions.max(*partitions);
             readers.push(member);
         }
@@ -71,7 +73,8 @@ fn may_read(topics: &Readers, member: usize, (id, number): (u128, i32)) -> bool 
     })
 }
 
-/// Returns true if the shares give every subscribed partition to exactly one of its subscribers, and contain nothing else.
+/// Returns true if the assignments give every subscribed partition to exactly one of its subscribers, and
+/// contain nothing else.
 pub(super) fn is_complete(members: &[(&[Subscribed], &Partitions)]) -> bool {
     let topics = readers_by_topic(members);
     let mut seen = Partitions::new();
@@ -92,14 +95,15 @@ fn range(id: u128, partitions: i32, readers: &[usize], shares: &mut [Partitions]
 fn uniform(topics: &Readers, members: &[(&[Subscribed], &Partitions)], shares: &mut [Partitions]) {
     let mut owners = BTreeMap::new();
     for (member, (_, before)) in members.iter().enumerate() {
-        // Shares overlap if a coordinator died while it stored them.
+        // The previous assignments can overlap if a coordinator crashed while it was storing them.
         let may_keep = |partition: &&(u128, i32)| {
             may_read(topics, member, **partition) && !owners.contains_key(*partition)
         };
         shares[member] = before.iter().filter(may_keep).copied().collect();
         owners.extend(shares[member].iter().map(|partition| (*partition, member)));
     }
-    // Free partitions first. After that each move lowers the sum of the squares of the shares, so this ends.
+    // The first pass assigns only unowned partitions. After that, each move lowers the sum of the squared
+    // assignment sizes, so the loop terminates.
     for may_move in std::iter::once(false).chain(std::iter::repeat(true)) {
         let mut has_moved = false;
         for (partition, readers) in topics
@@ -107,7 +111,7 @@ fn uniform(topics: &Readers, members: &[(&[Subscribed], &Partitions)], shares: &
             .flat_map(|(id, (count, readers))| (0..*count).map(move |number| ((*id, number), readers)))
         {
             let least =
-                *readers.iter().min_by_key(|member| shares[**member].len()).expect("one has named the topic");
+                *readers.iter().min_by_key(|member| shares[**member].len()).expect("every listed topic has at least one subscriber");
             match owners.get(&partition) {
                 Some(&owner) if may_move && shares[owner].len() > shares[least].len() + 1 => {
                     has_moved |= shares[owner].remove(&partition)

@@ -1,8 +1,9 @@
-//! The classic protocol: all members join, one of them assigns the partitions, and all fetch their share. No IO.
+//! Implements the classic group protocol: all members join, the leader assigns the partitions, and each
+//! member fetches its assignment. No IO.
 //!
 //! ```text
-//! Empty ─join─> Preparing ─all have joined, or time is over─> Completing ─the leader syncs─> Stable
-//!                   ^──────────────── a member comes, goes or changes ──────────┴───────────────┘
+//! Empty ─join─> Preparing ─all have joined, or timeout─> Completing ─the leader syncs─> Stable
+//!                   ^────────── a member joins, leaves or changes ──┴─────────────────────┘
 //! ```
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +18,8 @@ use super::group::{MEMBERS_MAX, MemberDescription, Who};
 use super::headroom::{Growth, Headroom};
 use super::outbox::{Outbox, Reply};
 
-/// A group that was empty waits until no member has come for so long: they mostly start together.
+/// Time without a new member that an empty group waits before it completes its first rebalance. Members
+/// usually start together.
 pub(super) const QUIET: Duration = Duration::from_millis(500);
 
 /// Maximum size of the metadata of all members. With the leader's assignment it must fit one record.
@@ -27,7 +29,7 @@ pub(super) const METADATA_BYTES_MAX: usize = 2 << 20;
 pub(super) enum State {
     #[default]
     Empty,
-    /// Collects joins: not beyond `until`, and at least up to `quiet_until`.
+    /// The group collects joins. It waits at least until `quiet_until` and at most until `until`.
     Preparing {
         until: Duration,
         quiet_until: Duration,
@@ -37,20 +39,21 @@ pub(super) enum State {
 }
 
 pub(crate) struct Join {
-    /// Its generation does not count.
+    /// The identity of the joining member. Its generation is ignored.
     pub(crate) who: Who,
-    /// For a member that has none.
+    /// The member id to assign if the request has none.
     pub(crate) fresh_id: String,
-    /// A new member is first told its id, so that one that gives up leaves nothing to wait for.
+    /// Whether a new member first receives its id (MEMBER_ID_REQUIRED) and must join again. A client that
+    /// gives up then leaves no member for the rebalance to wait for.
     pub(crate) takes_id_first: bool,
-    /// A leader can be told not to assign.
+    /// Whether the client supports `skip_assignment`, which instructs a leader not to compute an assignment.
     pub(crate) can_skip_assignment: bool,
     pub(crate) client_id: String,
     pub(crate) host: String,
     pub(crate) session: Duration,
     pub(crate) rebalance: Duration,
     pub(crate) protocol_type: String,
-    /// By preference, each with what it tells the leader.
+    /// The member's protocols in order of preference, each with its metadata for the leader.
     pub(crate) protocols: Vec<(String, Bytes)>,
     /// The existing topics among [`Self::topic_names`], ordered by id. Only a group of the consumer protocol needs them.
     pub(crate) topics: Option<Vec<Subscribed>>,
@@ -63,7 +66,7 @@ pub(crate) struct Joined {
     pub(crate) protocol: String,
     pub(crate) leader: String,
     pub(crate) skips_assignment: bool,
-    /// For the leader: id, instance and metadata of each.
+    /// The id, instance id and metadata of every member. Empty unless the response goes to the leader.
     pub(crate) members: Vec<(String, Option<String>, Bytes)>,
 }
 
@@ -71,7 +74,7 @@ pub(crate) struct SyncRequest {
     pub(crate) who: Who,
     pub(crate) protocol_type: Option<String>,
     pub(crate) protocol: Option<String>,
-    /// Of the leader, by member.
+    /// The assignment of each member, by member id. Only the leader sends assignments.
     pub(crate) assignments: HashMap<String, Bytes>,
 }
 
@@ -84,7 +87,7 @@ pub(crate) struct Synced {
 
 #[derive(Default)]
 pub(super) struct Member {
-    /// Of a static member, which keeps its share over a restart.
+    /// The instance id of a static member, which keeps its assignment across a restart.
     pub(super) instance: Option<String>,
     pub(super) client_id: String,
     pub(super) host: String,
@@ -92,9 +95,10 @@ pub(super) struct Member {
     pub(super) rebalance: Duration,
     pub(super) protocols: Vec<(String, Bytes)>,
     pub(super) assignment: Bytes,
-    /// Does not count while it waits for an answer.
+    /// The time at which the session expires. Ignored while the member waits for a JoinGroup or SyncGroup
+    /// response.
     pub(super) expires: Duration,
-    /// It must have asked for its share by then.
+    /// The deadline by which the member must send SyncGroup.
     pub(super) sync_by: Option<Duration>,
     /// The member's epoch when the group was downgraded. It is the member's generation until the next rebalance completes.
     pub(super) consumer_epoch: Option<i32>,
@@ -127,13 +131,13 @@ pub(super) struct Classic {
     pub(super) state: State,
     pub(super) generation: i32,
     pub(super) protocol_type: String,
-    /// Empty while there is none.
+    /// The protocol that the members have selected. Empty until one is selected.
     pub(super) protocol: String,
     pub(super) leader: String,
     pub(super) members: BTreeMap<String, Member>,
-    /// Ids that were told and not used yet, with their end.
+    /// Member ids that were sent with MEMBER_ID_REQUIRED and have not joined yet, with their expiry times.
     pub(super) reserved: HashMap<String, Duration>,
-    /// It has come to rest in another state than the stored one.
+    /// Whether the group has reached a stable or empty state that differs from its stored record.
     pub(super) is_changed: bool,
 }
 
@@ -166,9 +170,10 @@ impl Classic {
         self.protocol_type = join.protocol_type;
         let is_settled = match self.state {
             _ if is_new || is_changed => false,
-            // The leader may have assigned to the id of before.
+            // The leader may already have computed an assignment for the replaced member id, which requires a
+            // new rebalance.
             State::Completing => !is_replaced,
-            // A leader joins when the partitions have changed.
+            // A leader rejoins when the partitions have changed, so its join starts a rebalance.
             State::Stable => is_replaced || id != self.leader,
             State::Empty | State::Preparing { .. } => false,
         };
@@ -186,7 +191,7 @@ impl Classic {
         self.is_changed |= is_replaced;
         let mut joined = self.joined(&id);
         if is_replaced && id == self.leader {
-            // It must not assign anew: nobody would fetch that.
+            // The restarted leader must not compute a new assignment, because no member would fetch it.
             match join.can_skip_assignment {
                 true => joined.skips_assignment = true,
                 false => (joined.leader, joined.members) = (former_leader, Vec::new()),
@@ -215,7 +220,7 @@ impl Classic {
         Growth::between(Some(before), after)
     }
 
-    /// The id under which it joins.
+    /// Validates a join, and returns the member id under which the member joins.
     fn admit(&mut self, join: &Join, now: Duration) -> Result<String, Code> {
         let who = &join.who;
         let is_itself = |id: &str, member: &Member| {
@@ -247,7 +252,8 @@ impl Classic {
         Ok(join.fresh_id.clone())
     }
 
-    /// A static member that was started again takes the place of its former self, which is fenced from now on.
+    /// Gives a restarted static member the place of its previous member id, which is fenced. Returns whether
+    /// a member was replaced.
     fn replace_instance(&mut self, join: &Join, id: &str, out: &mut Outbox) -> bool {
         let former = self.holder(&join.who.instance).filter(|former| *former != id).cloned();
         let Some((former, mut member)) = former.and_then(|former| self.members.remove_entry(&former)) else {
@@ -276,7 +282,8 @@ impl Classic {
         }
     }
 
-    /// Any request of a member of this generation is a sign of life.
+    /// Checks that the request comes from a member of the current generation, and renews that member's
+    /// session.
     pub(super) fn hear(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
         self.check_member(who)?;
         let member = self
@@ -344,7 +351,7 @@ impl Classic {
         }
     }
 
-    /// An operator names a static member by its instance alone.
+    /// Removes a member. An admin client may identify a static member by its instance id alone.
     pub(super) fn leave(&mut self, mut who: Who, out: &mut Outbox) -> Result<(), Code> {
         if who.member.is_empty() {
             who.member = self.holder(&who.instance).cloned().unwrap_or_default();
@@ -391,7 +398,7 @@ impl Classic {
         now + self.members.values().map(|member| member.rebalance).max().unwrap_or_default()
     }
 
-    /// Begins a rebalance unless joins are being collected.
+    /// Starts a rebalance, unless the group is already collecting joins.
     pub(super) fn prepare(&mut self, out: &mut Outbox) {
         let until = self.rebalance_end(out.now);
         self.state = match self.state {
@@ -408,7 +415,8 @@ impl Classic {
         }
     }
 
-    /// Begins the next generation if its time has come.
+    /// Ends the join phase and starts the next generation, if all members have joined or the rebalance has
+    /// timed out.
     fn complete(&mut self, out: &mut Outbox) {
         let State::Preparing { until, quiet_until } = self.state else { return };
         let are_all_here =
@@ -416,7 +424,7 @@ impl Classic {
         if out.now < until && !self.members.is_empty() && (out.now < quiet_until || !are_all_here) {
             return;
         }
-        // A static member stays until its session ends.
+        // Members that did not rejoin are removed, but a static member stays until its session expires.
         self.members.retain(|_, member| member.joining.is_some() || member.instance.is_some());
         let joined = Vec::from_iter(
             self.members.iter().filter(|(_, member)| member.joining.is_some()).map(|(id, _)| id.clone()),
@@ -435,7 +443,7 @@ impl Classic {
         self.is_changed |= joined.is_empty();
         let sync_by = self.rebalance_end(out.now);
         for id in joined {
-            let (answer, member) = (self.joined(&id), self.members.get_mut(&id).expect("it has joined"));
+            let (answer, member) = (self.joined(&id), self.members.get_mut(&id).expect("`joined` lists only current members"));
             (member.expires, member.sync_by) = (out.now + member.session, Some(sync_by));
             member
                 .joining
@@ -446,7 +454,8 @@ impl Classic {
         }
     }
 
-    /// Each votes for its first choice among the protocols that all know.
+    /// Selects the group's protocol. Each member votes for its first choice among the protocols that all
+    /// members support.
     fn vote(&self) -> String {
         let Some(first) = self.members.values().next() else { return String::new() };
         let is_common = |name: &&String| self.members.values().all(|member| member.metadata(name).is_some());
@@ -486,7 +495,8 @@ impl Classic {
         }
     }
 
-    /// The topics that the members read. `None`: they are no consumers, or cannot be understood.
+    /// Returns the topics that the members subscribe to, or `None` if the members are not consumers or their
+    /// metadata cannot be decoded.
     pub(super) fn topics(&self) -> Option<Vec<String>> {
         let all = self.members.values().flat_map(|member| &member.protocols);
         let topics: Option<Vec<_>> =
@@ -508,7 +518,8 @@ impl Classic {
         }
     }
 
-    /// Metadata and assignments are of one generation only while the group is stable.
+    /// Describes the members. Metadata and assignments are included only while the group is stable, because
+    /// otherwise they may belong to different generations.
     pub(super) fn describe(&self) -> Vec<MemberDescription> {
         let settled = |bytes: Option<&Bytes>| {
             bytes.filter(|_| self.state == State::Stable).cloned().unwrap_or_default()
@@ -526,7 +537,7 @@ impl Classic {
     }
 }
 
-/// Returns the memory that a member takes without its assignment.
+/// Returns the memory that a member uses, excluding its assignment.
 fn member_bytes(client_id: &str, instance: &Option<String>, protocols: &[(String, Bytes)]) -> usize {
     let texts = client_id.len() + instance.as_ref().map_or(0, String::len);
     size_of::<Member>() + 2 * texts + protocols_bytes(protocols)
@@ -540,7 +551,8 @@ fn subscribed(protocol_type: &str, metadata: &Bytes) -> Option<Vec<String>> {
     embedded::subscribed_topics(metadata).filter(|_| protocol_type == PROTOCOL_TYPE)
 }
 
-/// The rest of a consumer's metadata, such as the partitions that it has, differs after a restart.
+/// Returns whether a member subscribes to the same topics as before. The rest of a consumer's metadata, such
+/// as its owned partitions, is ignored because it changes with a restart.
 fn is_same_subscription(
     protocol_type: &str,
     before: Option<&Bytes>,

@@ -1,7 +1,9 @@
-//! The consumer protocol (KIP-848): the coordinator assigns, and each member follows by its heartbeats. No IO.
+//! Implements the consumer group protocol (KIP-848): the coordinator computes the assignments, and members
+//! receive them through heartbeats. No IO.
 //!
-//! A partition is given to a member only when its previous owner has reported that it released the partition, or is gone. Members
-//! are stored, so this also holds when the coordinator restarts. Classic members of such a group are served by `mixed`.
+//! A partition is given to a member only when its previous owner has reported that it released the partition,
+//! or has been removed. Members are stored, so this also holds when the coordinator restarts. Classic members
+//! of such a group are served by `mixed`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +18,7 @@ use super::headroom::{Growth, Headroom};
 /// Kafka's default session timeout.
 pub(super) const SESSION: Duration = Duration::from_secs(45);
 
-/// Heartbeat intervals while the group is stable, and while partitions move.
+/// The heartbeat interval while the group is stable.
 const AT_REST: Duration = Duration::from_secs(3);
 const IN_MOTION: Duration = Duration::from_millis(250);
 
@@ -29,32 +31,32 @@ const NAMES_BYTES_MAX: usize = 1 << 20;
 /// The memory that is counted for each partition in a member's target.
 const PARTITION_BYTES: usize = 96;
 
-/// Member epochs with a special meaning. A static member pauses when it leaves and will come back.
+/// The member epoch in a heartbeat that joins the group.
 pub(super) const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 const PAUSES: i32 = -2;
 
-/// Topics as a member names them.
+/// The topic names and the pattern that a member subscribes to, as the member wrote them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subscription {
     pub(crate) names: Vec<String>,
     pub(crate) pattern: String,
 }
 
-/// Topic names with their topics. The value is `None` if the topic does not exist.
+/// A map from topic names to their topics. The value is `None` if the topic does not exist.
 pub(crate) type ResolvedTopics = BTreeMap<String, Option<Subscribed>>;
 
 /// A ConsumerGroupHeartbeat request. A field that is `None` has not changed.
 #[derive(Default)]
 pub(crate) struct Beat {
-    /// The generation is the member's epoch.
+    /// The sender's identity. Its `generation` field holds the member epoch.
     pub(crate) who: Who,
     pub(crate) client_id: String,
     pub(crate) host: String,
     pub(crate) rebalance: Option<Duration>,
     pub(crate) assignor: Option<Assignor>,
     pub(crate) subscription: Subscription,
-    /// The topics that the subscription matches now, ordered by id.
+    /// The topics that the subscription currently matches, ordered by id.
     pub(crate) topics: Vec<Subscribed>,
     pub(crate) owned: Option<Partitions>,
     /// The topics of the current members, if this request joins a classic group.
@@ -65,7 +67,7 @@ pub(crate) struct Beat {
 pub(crate) struct BeatResponse {
     pub(crate) epoch: i32,
     pub(crate) interval: Duration,
-    /// The assignment is `None` if it has not changed.
+    /// The member's assignment, or `None` if it has not changed.
     pub(crate) assignment: Option<Partitions>,
 }
 
@@ -79,28 +81,31 @@ pub(super) struct Profile {
     pub(super) rebalance: Duration,
     pub(super) assignor: Option<Assignor>,
     pub(super) subscription: Subscription,
-    /// The topics are ordered by id.
+    /// The subscribed topics that exist, ordered by id.
     pub(super) topics: Vec<Subscribed>,
     /// The protocols of a classic member's last JoinGroup. Empty for a member of the consumer protocol.
     pub(super) protocols: Vec<(String, Bytes)>,
 }
 
-/// A member holds `assigned` and `revoked`. No partition is held by two members, or is in two targets.
+/// A member of a consumer group. It holds the partitions in `assigned` and `revoked`. No partition is held by
+/// two members, or is in the target assignment of two members.
 #[derive(Default)]
 pub(super) struct Member {
     pub(super) profile: Profile,
     pub(super) epoch: i32,
-    /// The member still uses this epoch if the response with the new one was lost.
+    /// The member's previous epoch. The member still sends it if the response with the new epoch was lost.
     pub(super) former_epoch: i32,
     pub(super) target: Partitions,
     pub(super) assigned: Partitions,
     /// Partitions that the member was asked to release.
     pub(super) revoked: Partitions,
-    /// The end of its session. This field and those below are not stored.
+    /// The time at which the member's session expires. This field and those below are not stored.
     pub(super) expires: Duration,
-    /// The member is removed unless it releases `revoked` by then. A classic member must also join and sync by then.
+    /// The deadline by which the member must release `revoked`, or be removed. A classic member must also
+    /// join and sync by then.
     pub(super) due: Option<Duration>,
-    /// This coordinator has sent the member its assignment. The last response of the previous one may have been lost.
+    /// Whether this coordinator has sent the member its assignment. The previous coordinator's last response
+    /// may have been lost.
     pub(super) is_informed: bool,
 }
 
@@ -115,7 +120,7 @@ impl Profile {
         Ok(())
     }
 
-    /// Returns the memory that a member with this profile takes without its partitions.
+    /// Returns the memory that a member with this profile uses, excluding its partitions.
     fn member_bytes(&self) -> usize {
         let texts = self.names().chain([&self.client_id, &self.subscription.pattern]).map(String::len);
         let protocols = self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
@@ -132,7 +137,8 @@ impl Member {
         !self.profile.protocols.is_empty()
     }
 
-    /// Starts the timeouts of a member that was stored, or that was in a classic group.
+    /// Starts the session and revocation timeouts of a member that was restored from the log or converted
+    /// from a classic group.
     pub(super) fn resumed(self, now: Duration) -> Self {
         let due = (!self.revoked.is_empty()).then(|| now + self.profile.rebalance);
         Member { expires: now + self.profile.session, due, ..self }
@@ -204,14 +210,14 @@ impl Consumers {
             self.check_growth(id, &profile, headroom)?;
             false
         };
-        let member = self.members.get_mut(id).expect("it was admitted or checked");
+        let member = self.members.get_mut(id).expect("the member was admitted or checked above");
         member.expires = now + SESSION;
         // After an error a member sends all fields again, and needs its whole assignment.
         let is_full = epoch != member.epoch || beat.rebalance.is_some() || !member.is_informed;
         member.is_informed = true;
         let is_behind = epoch != JOINS && epoch != member.epoch;
         self.update(id, profile, is_new);
-        // A member that joins owns nothing.
+        // A member that joins owns no partitions.
         let has_moved = if epoch == JOINS {
             self.reconcile_idle(id, &Partitions::new(), now)
         } else {
@@ -219,8 +225,8 @@ impl Consumers {
             self.reconcile(id, now)
         };
         if is_behind {
-            // This response can be lost too.
-            self.members.get_mut(id).expect("it was found").former_epoch = epoch;
+            // This response can be lost too, so the epoch that the member sent stays valid.
+            self.members.get_mut(id).expect("the member was looked up above").former_epoch = epoch;
         }
         let member = &self.members[id];
         Ok(BeatResponse {
@@ -230,7 +236,8 @@ impl Consumers {
         })
     }
 
-    /// Returns the member, unless its instance id belongs to another member now.
+    /// Returns the member that sent a request. Fails if the member is unknown or its instance id belongs to
+    /// another member.
     pub(super) fn member(&self, who: &Who) -> Result<&Member, Code> {
         if self.holder(&who.instance).is_some_and(|(id, _)| *id != who.member) {
             return Err(Code::FencedInstanceId);
@@ -250,7 +257,9 @@ impl Consumers {
         if who.generation == member.epoch || missed_response { Ok(()) } else { Err(Code::FencedMemberEpoch) }
     }
 
-    /// A static member of the consumer protocol must pause before it is replaced. A classic one stops without notice.
+    /// Fails if another active member has this instance id. A static member of the consumer protocol must
+    /// leave temporarily (epoch -2) before it is replaced. A classic static member stops without notice, so
+    /// it can always be replaced.
     fn check_released(&self, who: &Who) -> Result<(), Code> {
         match self.holder(&who.instance) {
             Some((id, member)) if *id != who.member && member.epoch != PAUSES && !member.is_classic() => {
@@ -265,7 +274,8 @@ impl Consumers {
         self.members.get(id).or_else(|| Some(self.holder(instance)?.1))
     }
 
-    /// Checks that the group has memory for a member with this profile, and for the partitions that no member reads yet.
+    /// Checks that the group has memory for a member with this profile, and for those of its partitions that
+    /// no member subscribes to yet.
     pub(super) fn check_growth(&self, id: &str, profile: &Profile, headroom: Headroom) -> Result<(), Code> {
         let known = self.rejoining(id, &profile.instance).map(|member| &member.profile);
         if known == Some(profile) {
@@ -286,7 +296,8 @@ impl Consumers {
         }
     }
 
-    /// Returns true for a new member. A static member takes over the partitions of the member that has its instance id.
+    /// Adds a member unless it exists, and returns whether it is new. A static member takes over the
+    /// partitions of the member that has its instance id.
     pub(super) fn admit(&mut self, id: &str, instance: &Option<String>) -> Result<bool, Code> {
         let holder = self.holder(instance).map(|(holder, _)| holder.clone());
         if self.members.contains_key(id) {
@@ -306,7 +317,7 @@ impl Consumers {
         Ok(is_new)
     }
 
-    /// Replaces a member's profile, and computes new targets if the change affects them.
+    /// Replaces a member's profile, and recomputes the target assignments if the change affects them.
     pub(super) fn update(&mut self, id: &str, profile: Profile, is_new: bool) {
         let known = &mut self.members.get_mut(id).expect("the caller has found the member").profile;
         let affects_targets = is_new || profile.topics != known.topics || profile.assignor != known.assignor;
@@ -319,7 +330,8 @@ impl Consumers {
         }
     }
 
-    /// An operator names a static member by its instance alone.
+    /// Removes a member, or marks a static member as temporarily absent. An admin client may identify a
+    /// static member by its instance id alone.
     pub(super) fn leave(&mut self, who: &Who) -> Result<(), Code> {
         let id = if who.member.is_empty() {
             self.holder(&who.instance).ok_or(Code::UnknownMemberId)?.0.clone()
@@ -327,10 +339,11 @@ impl Consumers {
             self.member(who)?;
             who.member.clone()
         };
-        let member = self.members.get_mut(&id).expect("it was found");
+        let member = self.members.get_mut(&id).expect("the member was looked up above");
         if who.generation == PAUSES && member.profile.instance.is_some() && !member.is_classic() {
             if member.epoch == PAUSES {
-                // A repeated request must not store the member again: it is not throttled.
+                // A repeated request must not store the member again, because requests to leave are not
+                // throttled.
                 return Ok(());
             }
             (member.epoch, member.former_epoch, member.due) = (PAUSES, LEAVES, None);
@@ -354,7 +367,7 @@ impl Consumers {
         self.members.values().map(|member| (&member.profile.topics[..], &member.target)).collect()
     }
 
-    /// Computes new targets, in a new epoch.
+    /// Recomputes the target assignments and advances the group epoch.
     pub(super) fn assign(&mut self) {
         let targets = self.assignor().assign(&self.targets());
         for ((id, member), target) in self.members.iter_mut().zip(targets) {
@@ -366,7 +379,8 @@ impl Consumers {
         self.epoch = self.epoch.wrapping_add(1).max(1);
     }
 
-    /// Computes new targets unless each subscribed partition is in the target of exactly one of its subscribers.
+    /// Recomputes the target assignments unless each subscribed partition is in the target of exactly one of
+    /// its subscribers.
     pub(super) fn repair_targets(&mut self) {
         if !assignors::is_complete(&self.targets()) {
             self.assign();
@@ -383,8 +397,8 @@ impl Consumers {
         }
     }
 
-    /// Like [`Self::reconcile`], for a member that has no assignment in flight: it reads `owned` and nothing else until it gets the
-    /// response. Any other partition can be taken from it at once.
+    /// Works like [`Self::reconcile`], for a member that has no assignment in flight. Such a member reads
+    /// only `owned` until it gets the response, so any other partition can be taken from it at once.
     pub(super) fn reconcile_idle(&mut self, id: &str, owned: &Partitions, now: Duration) -> bool {
         self.release(id, owned);
         let Member { assigned, target, .. } =
@@ -397,7 +411,7 @@ impl Consumers {
         self.reconcile(id, now)
     }
 
-    /// Moves a member one step towards its target. Returns true if its assignment has changed.
+    /// Moves a member one step towards its target assignment. Returns true if its assignment has changed.
     fn reconcile(&mut self, id: &str, now: Duration) -> bool {
         let member = &self.members[id];
         if !member.revoked.is_empty() {
@@ -406,7 +420,7 @@ impl Consumers {
         let gained = Vec::from_iter(
             member.target.difference(&member.assigned).filter(|one| self.is_free(one)).copied(),
         );
-        let member = self.members.get_mut(id).expect("it was found");
+        let member = self.members.get_mut(id).expect("the member was looked up above");
         member.revoked =
             member.assigned.extract_if(.., |partition| !member.target.contains(partition)).collect();
         let has_moved = !member.revoked.is_empty() || !gained.is_empty();
@@ -436,7 +450,8 @@ impl Consumers {
 
     pub(super) fn check_commit(&self, who: &Who) -> Result<(), Code> {
         let member = self.member(who)?;
-        // The commit may have crossed the response with the next epoch, and in that step the member has lost nothing.
+        // The previous epoch is accepted, because the commit may have been sent before the new epoch arrived,
+        // and the member lost no partition in that step.
         if who.generation == member.epoch || (who.generation == member.former_epoch && who.generation > JOINS)
         {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The requests that a coordinator of groups serves. Each one runs on the [`Table`] of its shard.
+//! Defines the requests that a group coordinator serves. Each request runs on the [`Table`] of its shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use super::table::Table;
 use super::usage::UsageByTopic;
 use super::{GroupName, STATE_TOPIC, migration};
 
-/// The names that must be resolved before a heartbeat of the consumer protocol is served.
+/// The group state that a handler needs to resolve topic names before it submits a ConsumerGroupHeartbeat.
 #[derive(Default)]
 pub(crate) struct HeartbeatContext {
-    /// The member's last subscription. A heartbeat leaves out the parts that have not changed.
+    /// The member's last subscription. A heartbeat omits the parts that have not changed.
     pub(crate) subscription: Subscription,
     /// The member's last client id and host.
     pub(crate) client: (String, String),
@@ -33,14 +33,16 @@ pub(crate) struct HeartbeatContext {
     pub(crate) classic_topics: BTreeSet<String>,
 }
 
-/// Proof that a request is within the limits of its topics. If groups had to be counted for it, the admission holds the lock that
-/// keeps the namespace's other requests from being counted until this one has run.
+/// Proof that a request is within its topics' limits on subscriptions and consumers. If groups had to be
+/// counted, the admission holds a lock that delays the counting for the namespace's other requests until this
+/// request has run.
 #[derive(Default)]
 pub(crate) struct Admission {
     pub(crate) _lock: Option<OwnedMutexGuard<()>>,
 }
 
-/// A commit that was not stored, because it is the group's first one on some topics and has no admission.
+/// A commit that was not stored, because it is the group's first commit on some topics and their limits have
+/// not been checked yet.
 pub(crate) struct FirstCommit {
     pub(crate) topics: BTreeSet<TopicName>,
     pub(crate) offsets: Vec<(Partition, Committed)>,
@@ -65,7 +67,8 @@ impl Coordinators {
         self.0.running().into_iter().map(Coordinator::new).collect()
     }
 
-    /// Starts each coordinator when its bundle arrives, so that sessions and offsets expire without a request.
+    /// Starts each coordinator when this broker acquires its bundle, so that sessions and offsets expire even
+    /// if no request arrives.
     pub(crate) async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
         self.0.keep_running(service, stop).await;
     }
@@ -82,7 +85,7 @@ fn code(reason: Unavailable) -> Code {
 #[derive(Clone)]
 pub(crate) struct Coordinator {
     shard: coordinator::Coordinator<Table>,
-    /// The latest purge when this handle was obtained.
+    /// The coordinator's latest purge at the time this handle was obtained.
     seen: LastPurge,
 }
 
@@ -92,22 +95,25 @@ impl Coordinator {
         Coordinator { shard, seen }
     }
 
-    /// Charges what the requests through this handle write to a tenant's publish rate.
+    /// Returns a handle whose writes count against the tenant's publish rate limit in `quota`.
     pub(crate) fn charged_to(self, quota: PublishQuota) -> Self {
         Coordinator { shard: self.shard.charged_to(quota), ..self }
     }
 
-    /// Waits for that rate. Commits, joins and changes of a member call this first; each other write follows from one of those.
+    /// Waits until the tenant's publish rate limit allows a write. Commits, joins and member updates call
+    /// this first; every other write results from one of those.
     pub(crate) async fn throttle(&self) -> Result<(), Code> {
         self.shard.throttle().await.map_err(code)
     }
 
-    /// Metadata that was read up to this time must not validate a request: its topic or namespace may have been purged since.
+    /// Returns the time of the latest purge. Metadata that was read up to this time must not validate a
+    /// request, because its topic or namespace may have been purged since.
     pub(crate) fn purged_at(&self) -> Duration {
         self.seen.at
     }
 
-    /// Returns when the removal is durable. Idempotent.
+    /// Removes the groups and offsets of a deleted namespace or topic. Returns when the removal is durable.
+    /// Idempotent.
     pub(crate) async fn purge(&self, purge: Purge) -> Result<(), Code> {
         self.shard.call(move |table| table.purge(purge)).await.map_err(code)
     }
@@ -126,7 +132,7 @@ impl Coordinator {
         self.shard.call(request).await.map_err(code)?
     }
 
-    /// Waits for the other members.
+    /// Handles a JoinGroup. In a classic group, waits until the other members have joined.
     pub(crate) async fn join(
         &self,
         name: GroupName,
@@ -144,7 +150,7 @@ impl Coordinator {
         .await
     }
 
-    /// Waits for the leader.
+    /// Handles a SyncGroup. In a classic group, waits until the leader has sent the assignments.
     pub(crate) async fn sync(&self, name: GroupName, sync: SyncRequest) -> Result<Synced, Code> {
         self.ask(move |table, reply| table.sync(&name, sync, reply)).await
     }
@@ -157,7 +163,8 @@ impl Coordinator {
         .await
     }
 
-    /// Reports the topics that the names from [`Self::heartbeat`] stand for, ordered by id.
+    /// Updates a classic member's topics. `topics` are the resolved `names` that [`Self::heartbeat`]
+    /// returned, ordered by id.
     pub(crate) async fn refresh_topics(
         &self,
         name: GroupName,
@@ -172,7 +179,8 @@ impl Coordinator {
         .await
     }
 
-    /// Returns the names that the member subscribes to, if it is in a group of the consumer protocol.
+    /// Handles a classic Heartbeat. If the group uses the consumer protocol, returns the topic names that the
+    /// member subscribes to.
     pub(crate) async fn heartbeat(&self, name: GroupName, who: Who) -> Result<Option<Vec<String>>, Code> {
         self.call(move |table| table.heartbeat(&name, &who)).await
     }
@@ -225,7 +233,8 @@ impl Coordinator {
         .await
     }
 
-    /// Without an admission, only topics on which the group has offsets are accepted. That spares most commits the check of limits.
+    /// Stores committed offsets. Without an admission, a commit that includes a topic on which the group has
+    /// no offsets is returned unstored. Most commits therefore skip the check of topic limits.
     pub(crate) async fn commit(
         &self,
         name: GroupName,
@@ -264,7 +273,8 @@ impl Coordinator {
         .await
     }
 
-    /// Counts the usage of the topics by one group, or by all groups of this coordinator.
+    /// Counts the subscriptions and consumers that the group `only`, or else all groups of this coordinator,
+    /// have on the topics.
     pub(crate) async fn usage(
         &self,
         only: Option<GroupName>,
@@ -282,7 +292,7 @@ impl Coordinator {
         .await
     }
 
-    /// None of a group that is not there.
+    /// Returns a group's committed offsets. The map is empty if the group does not exist.
     pub(crate) async fn offsets(&self, name: GroupName) -> Result<BTreeMap<Partition, Committed>, Code> {
         self.call(move |table| {
             Ok(table.groups.get(&name).map(|group| group.offsets().clone()).unwrap_or_default())
@@ -306,7 +316,7 @@ impl Coordinator {
         self.call(move |table| Ok(table.groups.get(&name).ok_or(Code::GroupIdNotFound)?.describe())).await
     }
 
-    /// What `look` makes of each group and its offsets, by name.
+    /// Applies `map` to each group that `is_wanted` selects, and returns the results ordered by group name.
     pub(crate) async fn each<T: Send + 'static>(
         &self,
         is_wanted: impl Fn(&GroupName) -> bool + Send + 'static,

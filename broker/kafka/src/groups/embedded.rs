@@ -1,4 +1,5 @@
-//! The subscriptions and assignments that classic consumers embed in JoinGroup and SyncGroup. No IO.
+//! Encodes and decodes the subscriptions and assignments that classic consumers embed in JoinGroup and
+//! SyncGroup. No IO.
 //!
 //! ```text
 //! subscription  version i16 | topics | userData | owned partitions (from version 1) | later fields
@@ -14,13 +15,13 @@ use super::assignors::{Partitions, Subscribed};
 /// The protocol type of groups whose members use these formats.
 pub(super) const PROTOCOL_TYPE: &str = "consumer";
 
-/// Partition numbers, by the name of their topic as the member spells it.
+/// Partition numbers, grouped by the topic name that the member used.
 #[derive(Debug, Default)]
 pub(super) struct NamedPartitions(Vec<(String, Vec<i32>)>);
 
 #[derive(Debug, Default)]
 pub(super) struct ClassicSubscription {
-    /// The names are sorted.
+    /// The subscribed topic names, sorted.
     pub(super) topics: Vec<String>,
     /// The partitions that the member keeps reading during the rebalance. An eager member has none.
     pub(super) owned: NamedPartitions,
@@ -37,7 +38,7 @@ impl NamedPartitions {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// Leaves out the topics for which `id_of` has no id.
+    /// Converts the topic names to ids. Omits the topics for which `id_of` returns `None`.
     pub(super) fn by_id(&self, id_of: impl Fn(&str) -> Option<u128>) -> Partitions {
         let known = self.0.iter().filter_map(|(name, numbers)| Some((id_of(name)?, numbers)));
         known.flat_map(|(id, numbers)| numbers.iter().map(move |number| (id, *number))).collect()
@@ -61,13 +62,13 @@ impl ClassicSubscription {
     }
 }
 
-/// Returns the sorted topics of a subscription, whatever follows them.
+/// Returns the sorted topic names of an encoded subscription, and ignores the fields after them.
 pub(super) fn subscribed_topics(metadata: &Bytes) -> Option<Vec<String>> {
     read_head(&mut metadata.clone()).map(|(_, topics)| topics)
 }
 
 impl ClassicAssignment {
-    /// An empty input is the assignment of a member that the leader has given nothing.
+    /// Decodes an assignment. Empty input is valid and means that the leader assigned nothing to the member.
     pub(super) fn read(assignment: &Bytes) -> Option<Self> {
         if assignment.is_empty() {
             return Some(Self::default());
@@ -88,7 +89,7 @@ pub(super) fn write_assignment(partitions: &Partitions, topics: &[Subscribed]) -
     out.put_i16(0);
     out.put_u32(assigned.len() as u32);
     for (name, numbers) in assigned {
-        out.put_i16(i16::try_from(name.len()).expect("the name was read from this encoding"));
+        out.put_i16(i16::try_from(name.len()).expect("the name was decoded from a string with a 16-bit length"));
         out.put_slice(name.as_bytes());
         out.put_u32(numbers.len() as u32);
         numbers.into_iter().for_each(|number| out.put_i32(number));
@@ -108,12 +109,12 @@ fn read_name(rest: &mut Bytes) -> Option<String> {
     Some(read_string(rest).ok()?.to_string())
 }
 
-/// Allocates only for elements that are present, whatever the count claims.
+/// Reads an array. Allocates only for elements that are present, regardless of the encoded count.
 fn read_array<T>(rest: &mut Bytes, element: impl Fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
     (0..read_i32(rest).ok()?).map(|_| element(rest)).collect()
 }
 
-/// Returns the length of the user data. Null counts as empty.
+/// Skips the user data and returns its length. Null counts as empty.
 fn skip_user_data(rest: &mut Bytes) -> Option<usize> {
     let length = usize::try_from(read_i32(rest).ok()?).unwrap_or(0);
     (length <= rest.len()).then(|| rest.split_to(length).len())

@@ -1,4 +1,4 @@
-//! One group: its members by either protocol, and its offsets. No IO.
+//! Holds the state of one group: its members under either protocol, and its committed offsets. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,19 +16,20 @@ use super::{GroupName, migration, parse_topic, records};
 
 pub(super) const MEMBERS_MAX: usize = 1_000;
 
-/// An offset goes when both its commit and the group's last member are so long ago, as in Kafka.
+/// Retention time of a committed offset. As in Kafka, an offset expires when this time has passed since both
+/// its commit and the departure of the group's last member.
 pub(super) const OFFSETS_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// A member, as its requests name it.
+/// The identity that a request claims: member id, instance id and generation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Who {
     pub(crate) member: String,
     pub(crate) instance: Option<String>,
-    /// Negative: a client that is no member.
+    /// The generation or member epoch. Negative for a client that is not a member of the group.
     pub(crate) generation: i32,
 }
 
-/// A topic, partitioned or not, and a number.
+/// A topic (partitioned or not) and a partition number.
 pub(crate) type Partition = (TopicName, i32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,25 +38,27 @@ pub(crate) struct Committed {
     pub(crate) leader_epoch: i32,
     pub(crate) metadata: String,
     pub(crate) at_ms: u64,
-    /// The end of the retention time that the commit has asked for. It replaces `OFFSETS_KEPT_MS`.
+    /// The expiry time, in ms since 1970, if the commit specified a retention time. It overrides
+    /// `OFFSET_RETENTION_MS`.
     pub(crate) expires_ms: Option<u64>,
-    /// It means nothing in a later topic of the same name.
+    /// The id of the topic at the time of the commit. The offset does not apply to a later topic of the same
+    /// name.
     pub(crate) topic_id: u128,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Description {
     pub(crate) state: &'static str,
-    /// Its members speak the classic protocol, or did last.
+    /// Whether the group uses the classic protocol or, if it is empty, last used it.
     pub(crate) is_classic: bool,
     pub(crate) protocol_type: String,
-    /// How partitions are assigned.
+    /// The name of the assignor.
     pub(crate) protocol: String,
     pub(crate) epoch: i32,
     pub(crate) members: Vec<MemberDescription>,
 }
 
-/// With the fields of both protocols.
+/// The description of a group member. Has the fields of both the classic and the consumer protocol.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemberDescription {
     pub(crate) id: String,
@@ -64,7 +67,7 @@ pub(crate) struct MemberDescription {
     pub(crate) host: String,
     pub(crate) metadata: Bytes,
     pub(crate) assignment: Bytes,
-    /// The member speaks the classic protocol in a group of the consumer protocol.
+    /// Whether the member uses the classic protocol in a group of the consumer protocol.
     pub(crate) is_classic: bool,
     pub(crate) epoch: i32,
     pub(crate) subscription: Subscription,
@@ -73,19 +76,21 @@ pub(crate) struct MemberDescription {
     pub(crate) target: Partitions,
 }
 
-/// At most one of `classic` and `consumers` has members.
+/// A consumer group with its offsets. At most one of `classic` and `consumers` has members.
 #[derive(Default)]
 pub(super) struct Group {
     pub(super) classic: Classic,
-    /// Present from the first member of the consumer protocol until the group has classic members only.
+    /// The consumer-protocol state. Present from the first member of that protocol until the group has only
+    /// classic members.
     pub(super) consumers: Option<Consumers>,
     /// Ids of the member records that remain after a downgrade. They describe the group until its classic record is stored.
     downgraded: BTreeSet<String>,
     offsets: BTreeMap<Partition, Committed>,
     offsets_bytes: usize,
-    /// When it was created or its last member left, in ms since 1970. `None`: it has members.
+    /// The time at which the group was created or its last member left, in ms since 1970. `None` while the
+    /// group has members.
     pub(super) empty_since_ms: Option<u64>,
-    /// What is counted for it against its namespace.
+    /// The memory that is currently charged to the group's namespace for this group.
     pub(super) charged_bytes: usize,
 }
 
@@ -114,7 +119,7 @@ impl Group {
         Growth { bytes: after.saturating_sub(before), is_addition }
     }
 
-    /// In memory only.
+    /// Sets or removes an offset in memory, without writing a record.
     pub(super) fn set_offset(&mut self, partition: Partition, committed: Option<Committed>) {
         self.offsets_bytes -= self.offsets.remove(&partition).map_or(0, |before| cost(&partition, &before));
         if let Some(committed) = committed {
@@ -164,10 +169,12 @@ impl Group {
         out: &mut Outbox,
     ) {
         let Some(consumers) = &mut self.consumers else {
-            // The group's record is a classic one: a conversion was interrupted, or an older release has coordinated the group.
+            // The group's record is a classic one, so the member records are stale. Either a conversion was
+            // interrupted, or an older release has coordinated the group.
             return out.records.extend(members.keys().map(|id| (records::member_key(name, id), None)));
         };
-        // The records of one event can span batches, and the coordinator may have died between two of them.
+        // The records of one event can span batches, and the coordinator may have crashed between two of
+        // them.
         consumers.epoch = members.values().map(|member| member.epoch).fold(consumers.epoch, i32::max);
         consumers.members = members;
         consumers.repair_targets();
@@ -182,7 +189,8 @@ impl Group {
         out.records.push((records::group_key(name), None));
     }
 
-    /// A client that is no member may commit only while there is none.
+    /// Checks that the client may commit offsets. A client that is not a member may commit only while the
+    /// group is empty.
     pub(super) fn check_commit(&mut self, who: &Who, now: Duration) -> Result<(), Code> {
         match &self.consumers {
             _ if who.generation < 0 && self.is_empty() => Ok(()),
@@ -209,10 +217,11 @@ impl Group {
         self.consumers.iter_mut().for_each(|consumers| consumers.on_timer(out.now));
     }
 
-    /// Runs after each event: stores what has changed, and downgrades a group that has only classic members left.
+    /// Stores the changes of an event, and downgrades a group that has only classic members left. Runs after
+    /// each event.
     ///
-    /// The group's record decides which protocol's members count. A conversion therefore writes it after the new member records,
-    /// and before the tombstones of the old ones.
+    /// The group's record determines which protocol's members are valid. A conversion therefore writes it
+    /// after the new member records, and before the tombstones of the old ones.
     pub(super) fn settle(&mut self, name: &GroupName, out: &mut Outbox) {
         let has_turned = self.is_empty() != self.empty_since_ms.is_some();
         if has_turned {

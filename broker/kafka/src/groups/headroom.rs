@@ -1,12 +1,14 @@
-//! The memory that a namespace's groups may still take at one coordinator. No IO.
+//! Limits the memory that a namespace's groups may use at one coordinator. No IO.
 //!
-//! Every request that can enlarge a group computes its growth first, and is refused unless the growth fits. A request that
-//! enlarges nothing is always accepted, even in a namespace that an older release has left above the limit.
+//! Every request that can enlarge a group computes its growth first, and is rejected unless the growth fits.
+//! A request that enlarges nothing is always accepted, even in a namespace that an older release has left
+//! above the limit.
 
 /// Maximum memory for the groups of one namespace at one coordinator.
 pub(super) const NAMESPACE_BYTES_MAX: usize = 16 << 20;
 
-/// New members and offsets are refused above this size. The rest is kept for the existing ones, whose size changes in a rebalance.
+/// Memory usage above which new members and offsets are rejected. The rest is reserved for existing members
+/// and offsets, whose size changes in a rebalance.
 const ADMISSION_BYTES_MAX: usize = NAMESPACE_BYTES_MAX - (1 << 20);
 
 #[derive(Clone, Copy, Debug)]
@@ -18,12 +20,13 @@ pub(super) struct Headroom {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Growth {
     pub(super) bytes: usize,
-    /// The request adds a member or an offset.
+    /// Whether the request adds a member or an offset.
     pub(super) is_addition: bool,
 }
 
 impl Growth {
-    /// `before` is `None` if the member or offset does not exist yet.
+    /// Returns the growth from `before` to `after` bytes. `before` is `None` if the member or offset does not
+    /// exist yet.
     pub(super) fn between(before: Option<usize>, after: usize) -> Self {
         Growth { bytes: after.saturating_sub(before.unwrap_or(0)), is_addition: before.is_none() }
     }

@@ -14,14 +14,15 @@ use super::embedded::{self, ClassicAssignment, ClassicSubscription, PROTOCOL_TYP
 use super::headroom::{Growth, Headroom};
 use super::outbox::Outbox;
 
-/// Clients copy a subscription's user data into the assignments of these assignors, but do not depend on it there. Any other
-/// assignor that sends user data, such as that of Kafka Streams, cannot be replaced by the coordinator's.
+/// The client-side assignors that allow an upgrade even if their assignments contain user data. Clients copy
+/// a subscription's user data into these assignments but do not depend on it. Any other assignor that sends
+/// user data, such as that of Kafka Streams, cannot be replaced by the coordinator's.
 const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
-/// Kafka returns this code for a group that cannot be upgraded.
+/// The error code that Kafka returns for a group that cannot be upgraded to the consumer protocol.
 const NOT_UPGRADABLE: Code = Code::GroupIdNotFound;
 
-/// Returns the names that [`upgrade`] needs resolved.
+/// Returns the topic names that must be resolved before [`upgrade`] is called.
 pub(super) fn topic_names(classic: &Classic) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for (subscription, assignment) in classic.members.values().filter_map(|member| decode(classic, member)) {
@@ -45,13 +46,14 @@ pub(super) fn upgrade(
     let mut members = BTreeMap::new();
     for (id, member) in &classic.members {
         let converted = convert(classic, member, topics)?;
-        // A member that waits in its join may not know its id yet. If it has no partitions, it loses nothing by joining anew.
+        // A member that is waiting for its JoinGroup response may not know its id yet. If it has no
+        // partitions, it is dropped and loses nothing by joining again.
         if member.joining.is_none() || !converted.assigned.is_empty() || !converted.revoked.is_empty() {
             members.insert(id.clone(), converted);
         }
     }
     let mut held = Partitions::new();
-    // An assignor that gives a partition to several members cannot be replaced either.
+    // The upgrade is also rejected if the client-side assignor gave a partition to several members.
     if !members.values().flat_map(|member| &member.assigned).all(|partition| held.insert(*partition)) {
         return Err(NOT_UPGRADABLE);
     }
@@ -124,10 +126,11 @@ fn convert(classic: &Classic, member: &classic::Member, resolved: &ResolvedTopic
     })
 }
 
-/// Returns a classic group that has started to rebalance: it needs a leader, and an assignment from the members' own assignor.
+/// Converts a consumer group to a classic group and starts a rebalance, because the group needs a leader and
+/// an assignment from the members' own assignor.
 pub(super) fn downgrade(consumers: Consumers, out: &mut Outbox) -> Classic {
     let convert = |(id, member): (String, Member)| {
-        assert!(member.is_classic(), "a group with members of the consumer protocol is not downgraded");
+        assert!(member.is_classic(), "only a group whose members are all classic is downgraded");
         let Member { profile, assigned, revoked, .. } = member;
         let converted = classic::Member {
             instance: profile.instance,

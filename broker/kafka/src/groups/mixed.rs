@@ -1,8 +1,9 @@
-//! Classic members of a consumer group, while the group moves from one protocol to the other. No IO.
+//! Serves the classic members of a consumer group while the group migrates between the two protocols. No IO.
 //!
-//! The coordinator assigns, so no classic member is the leader and none waits for the others. A member's generation is its epoch.
-//! Heartbeat asks it to rejoin when its assignment must change, JoinGroup reports the partitions that it owns and moves it one step
-//! towards its target, and SyncGroup returns its assignment.
+//! The coordinator computes the assignments, so no classic member is the leader and none waits for the
+//! others. A member's generation is its epoch. Heartbeat asks the member to rejoin when its assignment must
+//! change. JoinGroup reports the partitions that the member owns and moves it one step towards its target.
+//! SyncGroup returns its assignment.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use super::group::Who;
 use super::headroom::Headroom;
 
 impl Join {
-    /// Returns the topics that a consumer subscribes to, or nothing for another kind of member.
+    /// Returns the topics that the joining member subscribes to. The list is empty if the member is not a
+    /// consumer.
     pub(crate) fn topic_names(&self) -> Vec<String> {
         self.subscription().map(|subscription| subscription.topics).unwrap_or_default()
     }
@@ -50,7 +52,8 @@ impl Consumers {
         }
         if !who.member.is_empty() {
             match self.classic_member(&who) {
-                // Ids are not reserved, so a new member is unknown too. A member that was removed must first drop its partitions.
+                // Member ids are not reserved here, so a new member's id is unknown too and is accepted. A
+                // member that was removed must first drop its partitions.
                 Err(Code::UnknownMemberId)
                     if !self.members.contains_key(&who.member)
                         && who.instance.is_none()
@@ -68,7 +71,8 @@ impl Consumers {
             rebalance: join.rebalance,
             assignor: None,
             subscription: Subscription { names, pattern: String::new() },
-            // They are missing if the group was still a classic one when the request arrived. The client retries.
+            // The resolved topics are missing if the group was still a classic one when the request arrived.
+            // The client retries.
             topics: join.topics.ok_or(Code::CoordinatorLoadInProgress)?,
             protocols: join.protocols,
         };
@@ -80,12 +84,13 @@ impl Consumers {
         let owned = owned.by_id(|name| ids.get(name).copied());
         self.update(&id, profile, is_new);
         self.reconcile_idle(&id, &owned, now);
-        let member = self.members.get_mut(&id).expect("it was admitted");
+        let member = self.members.get_mut(&id).expect("the member was admitted above");
         (member.expires, member.due) = (now + join.session, Some(now + join.rebalance));
         Ok(Joined { generation: member.epoch, member_id: id, protocol, ..Joined::default() })
     }
 
-    /// The classic members must be able to form a classic group again.
+    /// Checks that the classic members could still form a classic group after this join: they need a common
+    /// protocol, and their metadata must fit the size limit.
     fn check_protocols(&self, join: &Join) -> Result<(), Code> {
         let who = &join.who;
         let is_other = |(id, member): &(&String, &Member)| {
@@ -115,22 +120,25 @@ impl Consumers {
         Ok(Synced { protocol_type: PROTOCOL_TYPE.into(), protocol, assignment })
     }
 
-    /// Returns the names that the member subscribes to, for [`Self::refresh_topics`].
+    /// Handles a classic member's Heartbeat. Returns the topic names that the member subscribes to, for
+    /// [`Self::refresh_topics`].
     pub(super) fn classic_heartbeat(&mut self, who: &Who, now: Duration) -> Result<Vec<String>, Code> {
         self.renew_session(who, now)?;
         let member = &self.members[&who.member];
-        // A rejoin interrupts an eager member, so it is asked only when all its new partitions are free.
+        // A rejoin interrupts an eager member, so the member is asked to rejoin only when all its new
+        // partitions are free.
         let can_gain = member.assigned.len() < member.target.len()
             && member.target.difference(&member.assigned).all(|partition| self.is_free(partition));
         if member.epoch == self.epoch && member.revoked.is_empty() && !can_gain {
             return Ok(member.profile.subscription.names.clone());
         }
-        let member = self.members.get_mut(&who.member).expect("it was found");
+        let member = self.members.get_mut(&who.member).expect("`renew_session` has found the member");
         member.due.get_or_insert(now + member.profile.rebalance);
         Err(Code::RebalanceInProgress)
     }
 
-    /// Notes the topics that a classic member's names stand for now. There is no leader to notice new topics and partitions.
+    /// Updates the topics that a classic member's subscription resolves to. The group has no leader that
+    /// would notice new topics and partitions.
     pub(super) fn refresh_topics(
         &mut self,
         id: &str,
@@ -153,12 +161,13 @@ impl Consumers {
 
     fn renew_session(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
         self.classic_member(who)?;
-        let member = self.members.get_mut(&who.member).expect("it was found");
+        let member = self.members.get_mut(&who.member).expect("`classic_member` has found the member");
         if who.generation == member.epoch {
             member.expires = now + member.profile.session;
             Ok(member)
         } else if who.generation == member.former_epoch {
-            // The request crossed the member's own join. The other error would make it drop its partitions without a commit.
+            // The request was sent before the member's own join completed. ILLEGAL_GENERATION would make the
+            // member drop its partitions without a commit.
             Err(Code::RebalanceInProgress)
         } else {
             Err(Code::IllegalGeneration)

@@ -1,7 +1,8 @@
-//! Kafka's consumer groups: who is a member, who reads which partition, and how far each has come.
+//! Implements Kafka consumer groups: membership, partition assignment and committed offsets.
 //!
-//! Called by Kafka's front and the admin API. Groups are spread over the partitions of one compacted topic; the broker that owns a
-//! partition coordinates its groups, from memory. It must never know of frames, of rights, or of which broker owns what.
+//! The Kafka protocol handler and the admin API call this module. Groups are spread over the partitions of
+//! one compacted topic, and the broker that owns a partition coordinates its groups from memory. This module
+//! must never depend on frames, permissions or bundle ownership.
 
 mod assignors;
 mod classic;
@@ -41,7 +42,7 @@ pub(crate) const STATE_TOPIC: StateTopic =
 
 pub(crate) const SHARDS: u32 = 16;
 
-/// Each namespace has groups of its own.
+/// The full name of a group. Group ids are scoped to a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct GroupName {
     pub(crate) namespace: NamespaceName,
@@ -49,7 +50,7 @@ pub(crate) struct GroupName {
 }
 
 impl GroupName {
-    /// Of `tenant/namespace/local`.
+    /// Parses a name of the form `tenant/namespace/local`.
     pub(crate) fn parse(full: &str) -> Option<GroupName> {
         let (tenant, rest) = full.split_once('/')?;
         let (namespace, local) = rest.split_once('/')?;

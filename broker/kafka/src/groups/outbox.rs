@@ -1,8 +1,8 @@
-//! The outbox of the groups' state machine, and the type of its replies.
+//! Defines the outbox of the group state machine and the type of its replies.
 
 pub(super) use magnetar_broker_core::coordinator::Outbox;
 use magnetar_proto::kafka::Code;
 use tokio::sync::oneshot;
 
-/// Dropping a reply tells the client that this broker is not the coordinator any more.
+/// The channel for the response to one request. If it is dropped, the client receives NOT_COORDINATOR.
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Code>>;

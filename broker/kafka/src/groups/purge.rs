@@ -1,7 +1,8 @@
-//! Removal of the groups and offsets of a deleted namespace or topic. No IO.
+//! Tracks the removal of the groups and offsets of deleted namespaces and topics. No IO.
 //!
-//! A request is validated against the metadata store before it reaches its coordinator, so a deletion can complete in between. The
-//! coordinator therefore remembers its latest purges, and rejects a request that was validated before a purge that affects it.
+//! A request is validated against the metadata store before it reaches its coordinator, so a deletion can
+//! complete in between. The coordinator therefore remembers its latest purges, and rejects a request that was
+//! validated before a purge that affects it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,10 +12,11 @@ use magnetar_proto::kafka::Code;
 
 use super::{GroupName, Partition};
 
-/// A request that more purges than this have overtaken is rejected whether or not they affect it. The client retries.
+/// Number of recent purges that a coordinator remembers. If more purges than this ran after a request was
+/// validated, the request is rejected and the client retries.
 const REMEMBERED_MAX: usize = 256;
 
-/// A deleted namespace or topic.
+/// A deleted namespace or topic whose groups and offsets must be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Purge {
     /// Removes the namespace's groups, and the offsets that other groups have on its topics.
@@ -44,18 +46,19 @@ impl Purge {
     }
 }
 
-/// A coordinator's latest purge, or its start if there has been none.
+/// The number of purges that a coordinator has run, and the time of the latest one (or of the coordinator's
+/// start if there was none).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastPurge {
     pub(super) count: u64,
     pub(super) at: Duration,
 }
 
-/// The purges of one coordinator.
+/// The count and the most recent entries of one coordinator's purges.
 #[derive(Default)]
 pub(super) struct History {
     count: u64,
-    /// The newest comes first.
+    /// The most recent purges, newest first.
     recent: VecDeque<Purge>,
 }
 

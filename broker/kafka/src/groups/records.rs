@@ -1,4 +1,5 @@
-//! The stored records of groups. Offsets and groups extend Kafka's own formats, with full names of groups and topics. No IO.
+//! Encodes and decodes the stored records of groups. Offset and group records extend Kafka's own formats,
+//! with full names of groups and topics. No IO.
 //!
 //! ```text
 //! offset   key    1 i16 | group | topic | partition i32
@@ -13,9 +14,10 @@
 //!                 | names | pattern | topics | protocols | epoch i32 | formerEpoch i32 | target | assigned | revoked
 //! ```
 //!
-//! Release 0b170d4 stops at a key or a version that it does not know, but ignores bytes at the end of a value. A member of a consumer
-//! group is therefore stored as an offset on a topic that no client can name. That release keeps such an offset, or deletes it with
-//! its group. It writes the group's record without the epoch, which marks the member records as outdated.
+//! Release 0b170d4 stops at a key or a version that it does not know, but ignores bytes at the end of a
+//! value. A member of a consumer group is therefore stored as an offset on a topic that no client can name.
+//! That release keeps such an offset, or deletes it with its group. It writes the group's record without the
+//! epoch, which marks the member records as outdated.
 
 use std::time::Duration;
 
@@ -33,7 +35,8 @@ const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
 const VALUE: i16 = 3;
 
-/// Kafka's clients cannot name a non-persistent topic, so no real offset has such a key.
+/// The prefix of the pseudo-topic name in the key of a member record. Kafka clients cannot name a
+/// non-persistent topic, so no real offset has such a key.
 const MEMBER_TOPIC: &str = "non-persistent://pulsar/kafka/member-";
 const MEMBER_VALUE: i16 = 0;
 
@@ -47,7 +50,7 @@ pub(super) enum Stored {
 pub(super) struct StoredGroup {
     pub(super) classic: Classic,
     pub(super) empty_since_ms: Option<u64>,
-    /// Present if the group uses the consumer protocol.
+    /// The group epoch. Present only if the group uses the consumer protocol.
     pub(super) consumer_epoch: Option<i32>,
 }
 
@@ -60,7 +63,7 @@ fn encoded(version: i16, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 
 fn put_text<'a>(out: &mut BytesMut, text: impl Into<Option<&'a str>>) {
     let text = text.into();
-    out.put_i16(text.map_or(-1, |text| i16::try_from(text.len()).expect("the front bounds every text")));
+    out.put_i16(text.map_or(-1, |text| i16::try_from(text.len()).expect("the request handlers limit the length of every stored string")));
     out.put_slice(text.unwrap_or_default().as_bytes());
 }
 
@@ -177,7 +180,8 @@ pub(super) fn member_value(member: &Member) -> Bytes {
     value.freeze()
 }
 
-/// Returns `None` for a record that no coordinator has written. The caller starts the members' timeouts.
+/// Decodes a stored record. Returns `None` if the format is unknown or the record is malformed. The caller
+/// must start the members' timeouts.
 pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>) -> Option<(GroupName, Stored)> {
     let (kind, group) = (key.try_get_i16().ok()?, GroupName::parse(&text(&mut key)?)?);
     if value.as_mut().is_some_and(|value| value.try_get_i16() != Ok(VALUE)) {
@@ -221,7 +225,7 @@ fn text(rest: &mut Bytes) -> Option<String> {
     nullable(rest).map(Option::unwrap_or_default)
 }
 
-/// In memory of its own.
+/// Reads a byte string into its own allocation, so that it does not keep the whole entry alive.
 fn bytes(rest: &mut Bytes) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&read_bytes(rest).ok()?))
 }

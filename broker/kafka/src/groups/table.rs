@@ -1,4 +1,4 @@
-//! The groups of one coordinator, and what each request does to them. No IO.
+//! Holds the groups of one coordinator and applies requests to them. No IO.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -31,12 +31,12 @@ pub(super) struct Table {
     /// Member records that were read from the log. Empty after [`Self::finish_restore`].
     restored_members: HashMap<GroupName, BTreeMap<String, Member>>,
     bytes: HashMap<NamespaceName, usize>,
-    /// Nothing is due before.
+    /// The time of the next timer run. No timeout expires before it.
     pub(super) deadline: Duration,
     expire_at: Duration,
     sweep_at: Duration,
     pub(super) purges: History,
-    /// Request handlers read this before they validate a request.
+    /// The latest purge. Request handlers read it before they validate a request.
     last_purge: Arc<Mutex<LastPurge>>,
     pub(super) out: Outbox,
 }
@@ -75,12 +75,13 @@ impl Table {
                     ..Consumers::default()
                 });
             }
-            // Its offsets and members were deleted before.
+            // The tombstones of the group's offsets and members precede this record.
             Stored::Group(None) => drop(self.groups.remove(&name)),
         }
     }
 
-    /// Runs after the last stored record and before the first request. Sessions start now, however long the log took to read.
+    /// Completes loading, after the last stored record and before the first request. Session timeouts start
+    /// at this point, however long the log took to read.
     pub(super) fn finish_restore(&mut self) {
         let now = self.out.now;
         for (name, members) in std::mem::take(&mut self.restored_members) {
@@ -94,7 +95,8 @@ impl Table {
         self.on_timer();
     }
 
-    /// Refuses a new group whose id has a control character, as topics refuse such subscriptions. A stored group keeps working.
+    /// Rejects a new group whose id contains a control character, which is also invalid in a subscription
+    /// name. An existing group keeps working.
     fn check_name(&self, name: &GroupName) -> Result<(), Code> {
         if name.local.contains(char::is_control) && !self.groups.contains_key(name) {
             return Err(Code::InvalidGroupId);
@@ -102,14 +104,16 @@ impl Table {
         Ok(())
     }
 
-    /// Counts a group that does not exist yet as an empty one.
+    /// Returns the memory usage of the group's namespace. A group that does not exist yet is counted as an
+    /// empty group.
     fn headroom(&self, name: &GroupName) -> Headroom {
         let new_group =
             if self.groups.contains_key(name) { 0 } else { size_of::<Group>() + name.local.len() };
         Headroom { used: self.bytes.get(&name.namespace).copied().unwrap_or(0) + new_group }
     }
 
-    /// Works on a group that is made for it if it is not there, and is kept if anything comes of that.
+    /// Runs `work` on a group and stores the changes. A missing group is created first, and is discarded
+    /// again if `work` leaves it unused.
     fn change<T>(&mut self, name: &GroupName, work: impl FnOnce(&mut Group, &mut Outbox) -> T) -> T {
         let is_new = !self.groups.contains_key(name);
         let group = self.groups.entry(name.clone()).or_insert_with(|| Group::empty_since(self.out.now_ms));
@@ -153,11 +157,12 @@ impl Table {
         });
     }
 
-    /// Returns the names for [`Self::refresh_topics`] if the member is in a group of the consumer protocol.
+    /// Handles a classic Heartbeat. If the group uses the consumer protocol, returns the topic names for
+    /// [`Self::refresh_topics`].
     pub(super) fn heartbeat(&mut self, name: &GroupName, who: &Who) -> Result<Option<Vec<String>>, Code> {
         let group = self.groups.get_mut(name).ok_or(Code::UnknownMemberId)?;
         let Some(consumers) = group.active_consumers() else {
-            // This only postpones a deadline.
+            // A heartbeat only postpones a deadline, so nothing is stored and the table's timer stays valid.
             return group.classic.heartbeat(who, self.out.now).map(|()| None);
         };
         let outcome = consumers.classic_heartbeat(who, self.out.now);
@@ -215,7 +220,8 @@ impl Table {
         })
     }
 
-    /// Keeps the offsets of topics that members subscribe to.
+    /// Deletes a group's offsets on the given partitions, except on topics that a member subscribes to.
+    /// Returns an error code for each partition.
     pub(super) fn delete_offsets(
         &mut self,
         name: &GroupName,
@@ -291,7 +297,7 @@ impl Table {
                 sweeps && was_empty && is_unused(group)
             });
             if goes {
-                self.delete(&name).expect("it is there, and empty");
+                self.delete(&name).expect("the group exists and has no members");
             }
         }
     }

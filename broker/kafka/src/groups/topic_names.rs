@@ -1,25 +1,26 @@
-//! Maps the topic names of Kafka's clients to Pulsar's topic names, and back. No IO.
+//! Maps Kafka topic names to Pulsar topic names, and back. No IO.
 //!
-//! Pulsar reads `a-partition-1` as a partition of topic `a`. The Kafka topic of that name is therefore stored as `a-partition=1`,
-//! which no other Kafka topic can be called.
+//! Pulsar reads `a-partition-1` as a partition of topic `a`. The Kafka topic of that name is therefore stored
+//! as `a-partition=1`, which is not a valid Kafka name and so cannot collide with another topic.
 
 use magnetar_common::topic_name::{Domain, Form, InvalidName, NamespaceName, TopicName};
 
 const PARTITION_SUFFIX: &str = "-partition-";
 const ESCAPED_SUFFIX: &str = "-partition=";
 
-/// The reason why a name does not stand for a topic that Kafka's clients can use.
+/// The reason why a name does not identify a topic that Kafka clients can use.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidTopic {
-    #[error("a topic's name has 1 to 249 letters, digits and . _ -; or write tenant/namespace/name")]
+    #[error("a topic name must have 1 to 249 letters, digits, '.', '_' or '-', or have the form \
+         tenant/namespace/name")]
     Characters,
     #[error(transparent)]
     Pulsar(#[from] InvalidName),
-    #[error("a non-persistent topic has no offsets")]
+    #[error("Kafka clients cannot use a non-persistent topic, because it has no offsets")]
     NonPersistent,
-    #[error("a scalable topic has no partitions and no offsets")]
+    #[error("Kafka clients cannot use a scalable topic, because it has no partitions and no offsets")]
     Scalable,
-    #[error("this Pulsar name is that of a partition; name the topic without -partition-N")]
+    #[error("this Pulsar name identifies a partition; use the topic name without -partition-N")]
     Partition,
 }
 
@@ -32,7 +33,8 @@ fn replace_last(name: &str, from: &str, to: &str) -> Option<String> {
     name.rsplit_once(from).map(|(before, after)| format!("{before}{to}{after}"))
 }
 
-/// Accepts a bare name in `namespace`, `tenant/namespace/name`, or a full Pulsar name.
+/// Parses a topic name from a Kafka client. Accepts a bare name in `namespace`, `tenant/namespace/name`, or a
+/// full Pulsar name.
 pub(crate) fn parse_topic(namespace: &NamespaceName, name: &str) -> Result<TopicName, InvalidTopic> {
     let topic: TopicName = if name.contains('/') {
         name.parse()?
@@ -54,7 +56,7 @@ pub(crate) fn parse_topic(namespace: &NamespaceName, name: &str) -> Result<Topic
         return Err(InvalidTopic::Partition);
     }
     let escaped =
-        replace_last(topic.local(), PARTITION_SUFFIX, ESCAPED_SUFFIX).expect("it is a partition's name");
+        replace_last(topic.local(), PARTITION_SUFFIX, ESCAPED_SUFFIX).expect("the name of a partition contains the partition suffix");
     Ok(TopicName::new(Domain::Persistent, topic.namespace().clone(), &escaped)?)
 }
 

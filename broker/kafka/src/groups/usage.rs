@@ -1,7 +1,7 @@
-//! How groups count against the limits of the topics that they read. No IO.
+//! Counts groups against the subscription and consumer limits of the topics that they read. No IO.
 //!
-//! A group is one subscription of each topic that a member subscribes to or that it has an offset on. Each member is one consumer
-//! of each topic that it subscribes to.
+//! A group is one subscription of each topic that a member subscribes to or that it has an offset on. Each
+//! member is one consumer of each topic that it subscribes to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use magnetar_common::topic_name::TopicName;
 use super::group::{Group, Who};
 use super::{GroupName, classic, consumer, embedded, parse_topic};
 
-/// Topics that no group uses are left out.
+/// The number of subscriptions and consumers that groups have on each topic. Topics that no group uses are
+/// omitted.
 pub(crate) type UsageByTopic = BTreeMap<TopicName, ConsumerUsage>;
 
 impl Group {
@@ -45,8 +46,8 @@ impl Group {
                 *members.entry(topic).or_default() += 1;
             }
         }
-        // A member can name any topic. It must not use up the limits of another tenant's topic that it may not read, and only a
-        // commit proves that it may.
+        // A member can name any topic, but must not use up the limits of another tenant's topic without
+        // permission to read it. Only a committed offset proves that permission.
         members.retain(|topic, _| {
             topic.namespace().tenant() == name.namespace.tenant() || self.has_offset_on(topic)
         });

@@ -1,4 +1,4 @@
-//! Topics as Kafka's clients know them: each has partitions and an id.
+//! Reads and caches the descriptions of topics that Kafka clients need: the topic id and the partition count.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,15 +13,18 @@ use super::Kafka;
 
 const REMEMBERED_MAX: usize = 1 << 16;
 
-/// For the metadata store. After it what was read last is used, so that open topics go on.
+/// Timeout for reading from the metadata store. After the timeout the last cached description is used, so
+/// that open topics keep working.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Described {
     pub(crate) name: TopicName,
-    /// The id is random if a Kafka client created the topic. Otherwise it follows from the topic's name and incarnation.
+    /// The topic id. It is random if a Kafka client created the topic, and is otherwise derived from the
+    /// topic's name and incarnation.
     pub(crate) id: u128,
-    /// 0: it is not partitioned, and is its own partition 0.
+    /// The partition count, or 0 for a non-partitioned topic, which Kafka clients see as a single partition
+    /// 0.
     pub(crate) partitioned: u32,
 }
 
@@ -30,7 +33,8 @@ impl Described {
         self.partitioned.max(1).cast_signed()
     }
 
-    /// The topic that holds a partition.
+    /// Returns the name of the Pulsar topic that stores partition `number`, or `None` if there is no such
+    /// partition.
     pub(crate) fn partition(&self, number: i32) -> Option<TopicName> {
         (0..self.partitions()).contains(&number).then(|| match self.partitioned {
             0 => self.name.clone(),
@@ -44,7 +48,7 @@ pub(super) struct Catalog(Mutex<Remembered>);
 
 #[derive(Default)]
 struct Remembered {
-    /// With the count of policy changes and the time at which it was read.
+    /// Each topic's description, with the value of the policy change counter and the time when it was read.
     by_name: HashMap<TopicName, (Described, u64, Duration)>,
     by_id: HashMap<u128, TopicName>,
 }
@@ -56,7 +60,8 @@ impl Catalog {
 }
 
 impl Kafka {
-    /// As it was at most `age_max` ago; `None` if it does not exist.
+    /// Returns a topic's description, from the cache if that is at most `age_max` old. Returns `None` if the
+    /// topic does not exist.
     pub(crate) async fn describe(
         &self,
         topic: &TopicName,
@@ -71,7 +76,7 @@ impl Kafka {
         }
         let read = tokio::select! {
             read = self.read_described(topic) => read,
-            () = self.service.clock.sleep(PATIENCE) => Err(StoreError::Metadata("it does not answer".into())),
+            () = self.service.clock.sleep(PATIENCE) => Err(StoreError::Metadata("the request timed out".into())),
         };
         let Remembered { by_name, by_id } = &mut *self.state.catalog.lock();
         match read {
@@ -91,7 +96,7 @@ impl Kafka {
         }
     }
 
-    /// The topic that had this id when it was described here.
+    /// Returns the topic that had this id when this broker last described it.
     pub(crate) fn topic_of_id(&self, id: u128) -> Option<TopicName> {
         self.state.catalog.lock().by_id.get(&id).cloned()
     }
@@ -102,7 +107,8 @@ impl Kafka {
             Err(LoadError::Store(error)) => return Err(error),
             Err(_) => return Ok(None),
         };
-        // Not from the cache: another broker may have created the topic this moment, and an id must never change.
+        // The policy cache is bypassed, because another broker may have just created the topic and a topic's
+        // id must never change.
         let own = self.service.store.topic_policies(topic).await?.unwrap_or_default();
         let drawn = own.get(OWN_PROPERTY).and_then(|own| u128::from_str_radix(own["id"].as_str()?, 16).ok());
         let id = match drawn {
@@ -116,7 +122,8 @@ impl Kafka {
     }
 }
 
-/// Incarnation 0 must give the id that release 0b170d4 derived from the name, because committed offsets are stored with it.
+/// Derives a topic id from the topic's name and incarnation. Incarnation 0 must yield the id that release
+/// 0b170d4 derived from the name, because committed offsets are stored with that id.
 fn derived_id(topic: &TopicName, incarnation: u64) -> u128 {
     let name = topic.as_str().as_bytes();
     let of_name = [crc32, crc32c, murmur3_32].iter().fold(1, |id, hash| id << 32 | u128::from(hash(name)));

@@ -1,4 +1,4 @@
-//! The topic in which Kafka's groups are stored, and the coordinators on those of its partitions that this broker owns.
+//! Manages the topic that stores Kafka groups, and finds the coordinators of its partitions.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ pub(crate) fn shard_topic(shard: u32) -> TopicName {
 }
 
 impl Kafka {
-    /// Creates the groups' topic unless it exists. The cached description keeps this working without the metadata store.
+    /// Creates the topic that stores the groups, unless it exists. The cached description keeps this working
+    /// while the metadata store is unavailable.
     pub(crate) async fn prepare_groups(&self) -> Result<(), StoreError> {
         if self.describe(&groups_topic(), Duration::from_secs(60)).await?.is_some() {
             return Ok(());
@@ -30,7 +31,7 @@ impl Kafka {
         STATE_TOPIC.create(&self.service).await
     }
 
-    /// The coordinator of a shard, if that is this broker.
+    /// Returns the coordinator of a shard. Fails unless this broker serves the shard.
     pub(crate) async fn coordinator(&self, shard: u32) -> Result<Coordinator, Code> {
         self.state.coordinators.get(&self.service, shard).await
     }
@@ -57,7 +58,8 @@ impl Kafka {
         self.purge_everywhere(&Purge::Topic(topic.clone())).await
     }
 
-    /// This broker's coordinators that may have groups, and the brokers with the others.
+    /// Returns this broker's coordinators, and the brokers that run the other coordinators. Shards that were
+    /// never used are skipped.
     pub(crate) async fn all_coordinators(&self) -> Result<(Vec<Coordinator>, Vec<Owner>), Code> {
         let find = |shard| async move {
             let topic = shard_topic(shard);

@@ -1,4 +1,5 @@
-//! The state that all Kafka connections of a broker share: topics as Kafka's clients know them, and the coordinators of groups.
+//! Holds the state that all Kafka connections of a broker share: cached topic descriptions and the group
+//! coordinators.
 
 mod catalog;
 mod coordination;
@@ -15,17 +16,18 @@ pub(crate) use coordination::{groups_namespace, shard_topic};
 
 use crate::groups::Coordinators;
 
-/// The state is empty on a cluster that no Kafka client has used.
+/// The Kafka state of one broker. It stays empty on a cluster that no Kafka client has used.
 #[derive(Default)]
 pub(crate) struct State {
     catalog: catalog::Catalog,
     live_namespaces: purge::LiveNamespaces,
     pub(crate) coordinators: Coordinators,
-    /// One request of each namespace is counted against its topics' limits at a time.
+    /// A lock per namespace, so that only one request at a time is counted against its topics' limits.
     pub(crate) admissions: KeyedLocks<NamespaceName, ()>,
 }
 
-/// The state together with its broker. The broker owns the state, so the state cannot hold the broker.
+/// The Kafka state paired with its broker. The broker owns the state, so the state itself cannot hold a
+/// reference to the broker.
 #[derive(Clone)]
 pub(crate) struct Kafka {
     pub(crate) service: Arc<BrokerService>,

@@ -14,11 +14,12 @@ use super::Kafka;
 use super::coordination::{groups_topic, shard_topic};
 use crate::groups::{Purge, SHARDS};
 
-/// A coordinator that moves or loads is retried this often, with the delay in between.
+/// Maximum number of attempts to purge at a coordinator that is moving or loading.
 const ATTEMPTS_MAX: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// After this time without an answer from the metadata store, the last known state of a namespace is used.
+/// Timeout for reading from the metadata store. After the timeout, the last known state of a namespace is
+/// used.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
 const NAMESPACES_MAX: usize = 1 << 16;
@@ -137,7 +138,7 @@ impl Kafka {
         if owner == self.service.advertised {
             return self.purge_here(shard, purge.clone()).await;
         }
-        let body = serde_json::to_vec(&PurgeRequest::new(shard, purge)).expect("the request is plain data");
+        let body = serde_json::to_vec(&PurgeRequest::new(shard, purge)).expect("a purge request always serializes to JSON");
         let answer = self.service.call_broker(&owner, Method::POST, "/admin/v2/kafka/purge", body).await;
         let answer = answer.map_err(|error| unavailable(shard, error))?;
         if answer.is_success() {
@@ -148,15 +149,16 @@ impl Kafka {
             tracing::warn!(
                 broker = owner.http_url,
                 ?purge,
-                "this broker is too old to delete Kafka groups and offsets; those that it coordinates stay until they expire"
+                "the other broker runs a release that cannot delete Kafka groups and offsets; those that \
+                 it coordinates remain until they expire"
             );
             return Ok(());
         }
         let reason = String::from_utf8_lossy(&answer.body);
-        Err(unavailable(shard, format!("broker {} answered {} {reason}", owner.http_url, answer.status)))
+        Err(unavailable(shard, format!("broker {} responded with status {} {reason}", owner.http_url, answer.status)))
     }
 
-    /// Carries out another broker's request.
+    /// Runs a purge that another broker has requested.
     pub(crate) async fn serve_purge(&self, request: serde_json::Value) -> Result<(), StoreError> {
         let request =
             PurgeRequest::deserialize(request).map_err(|error| StoreError::Invalid(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! Counts the groups and members that read some topics, at every coordinator of the cluster.
+//! Counts the groups and members that read given topics, across all coordinators of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use super::Kafka;
 use super::coordination::groups_topic;
 use crate::groups::{Coordinator, UsageByTopic};
 
-/// The request is a JSON array of topic names. The response maps those names to the usage at the broker's own coordinators.
+/// The admin API path that reports a broker's group usage. The request is a JSON array of topic names. The
+/// response maps those names to the usage at the broker's own coordinators.
 const PATH: &str = "/admin/v2/kafka/usage";
 
 impl Kafka {
@@ -29,7 +30,8 @@ impl Kafka {
         Ok(sum(elsewhere.into_iter().chain([here])))
     }
 
-    /// Serves another broker's request.
+    /// Returns the usage of the named topics at this broker's coordinators, in response to another broker's
+    /// request.
     pub(crate) async fn serve_usage(
         &self,
         names: Vec<String>,
@@ -47,7 +49,7 @@ impl Kafka {
         topics: &BTreeSet<TopicName>,
     ) -> Result<UsageByTopic, GroupsError> {
         let body = serde_json::to_vec(&Vec::from_iter(topics.iter().map(TopicName::as_str)))
-            .expect("a list of texts");
+            .expect("a list of strings always serializes to JSON");
         let answer = self.service.call_broker(broker, Method::POST, PATH, body).await;
         let answer = answer.map_err(|error| GroupsError::CoordinatorUnavailable(error.to_string()))?;
         // During a rolling upgrade, the groups at an older broker do not count.

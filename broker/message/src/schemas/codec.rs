@@ -1,4 +1,4 @@
-//! A payload as text that a person can read and change, and that text as a payload.
+//! Renders a payload as text that a person can read and edit, and encodes such text as a payload.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -12,25 +12,27 @@ use serde_json::Value;
 
 use super::{avro, key_value, protobuf_json};
 
-/// Of the JSON of one payload: a few bytes can claim a list without end.
+/// Maximum size of the JSON for one payload. A few bytes of input can declare a practically endless list.
 const JSON_BYTES_MAX: usize = 7 << 20;
-/// Of a text with the escapes of terminals, each of which takes six bytes in JSON.
+/// Maximum size of a payload with terminal escape characters that is shown as text. Each escape character
+/// takes six bytes in JSON.
 const COLOURED_BYTES_MAX: usize = 1 << 20;
 
-/// What the text of a payload is.
+/// The way in which a payload is represented as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Format {
-    /// The bytes themselves.
+    /// The payload itself, which is valid UTF-8.
     Text,
-    /// JSON that stands for the bytes, by their schema.
+    /// JSON that was decoded from the payload with its schema.
     Decoded,
     Hex,
     /// The message has no value, which is not the same as an empty one.
     Null,
 }
 
-/// For the payloads of one schema. The default is for those without.
+/// A converter between text and the payloads of one schema. The default codec handles payloads without a
+/// schema.
 #[derive(Default)]
 pub struct Codec(Kind);
 
@@ -40,18 +42,18 @@ enum Kind {
     Bytes,
     Json,
     Bool,
-    /// Of so many bytes, big-endian.
+    /// A big-endian integer of this many bytes.
     Integer(usize),
     Float,
     Double,
     Avro(avro::Schema),
     Protobuf(MessageDescriptor),
-    /// Key and value, each behind its length.
+    /// A key and a value, each prefixed with its length.
     Pair(Box<[Codec; 2]>),
 }
 
 impl Codec {
-    /// A schema that cannot be understood counts as none.
+    /// Creates the codec for a schema. A schema that cannot be parsed is treated as no schema.
     pub fn new(schema: &api::Schema) -> Self {
         Codec(Self::kind(schema).unwrap_or_default())
     }
@@ -81,12 +83,13 @@ impl Codec {
         })
     }
 
-    /// Whether there is more to see in a payload than its bytes.
+    /// Returns whether this codec decodes payloads, as opposed to showing their bytes unchanged.
     pub fn decodes(&self) -> bool {
         !matches!(self.0, Kind::Bytes | Kind::Json)
     }
 
-    /// What does not fit the schema is shown as if there were none. Adds the bytes that it handled to `work`.
+    /// Renders a payload as text. A payload that does not match the schema is shown as plain text or hex.
+    /// Adds the number of bytes processed to `work`.
     pub fn show<'a>(&self, payload: &'a [u8], work: &mut usize) -> (Format, Cow<'a, str>) {
         let mut json = Bounded(Vec::new());
         let fits = self.decode(payload, &mut json, work);
@@ -131,7 +134,7 @@ impl Codec {
         }
     }
 
-    /// The payload for a changed text. `shown` is the format that the original was shown in.
+    /// Encodes edited text as a payload. `shown` is the format in which the original payload was shown.
     pub fn parse(&self, text: &str, shown: Format) -> Result<Vec<u8>, String> {
         let json = || serde_json::from_str::<Value>(text).map_err(|error| format!("it is no JSON: {error}"));
         match &self.0 {
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_end_or_does_not_fit_is_shown_as_hex() {
+    fn an_unbounded_or_mismatched_payload_is_shown_as_hex() {
         for (schema, bytes) in [
             (r#"{"type":"array","items":"null"}"#, from_hex("fe ff ff ff ff ff ff ff 7f 00").unwrap()),
             (LIST, vec![2; 1_000_000]),
@@ -223,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_does_not_fit_is_refused_with_its_place() {
+    fn text_that_does_not_match_the_schema_is_rejected_with_the_field_path() {
         for (of, text, reason) in [
             (Type::Avro, r#"{"next":{"next":1}}"#, "field next: field next: an object is expected"),
             (Type::Avro, r#"{"nxt":null}"#, "field next is missing"),

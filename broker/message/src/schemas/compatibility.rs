@@ -1,4 +1,4 @@
-//! Checks schemas of all types by the compatibility strategy of their namespace.
+//! Checks schemas of every type against the compatibility strategy of their namespace.
 
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::schema::Type;
@@ -6,14 +6,15 @@ use magnetar_proto::pulsar::api::schema::Type;
 use super::strategy::Strategy;
 use super::{avro, key_value, protobuf};
 
-/// Why a schema may not follow another, or is not valid at all.
+/// The reason why a schema is incompatible with an earlier version, or is invalid in itself.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Incompatible {
-    /// The earlier version that stands against it.
+    /// The earlier version that the schema is incompatible with.
     pub version: u64,
-    /// Pulsar's name of the strategy. Empty if the schema is not valid; `version` means nothing then.
+    /// Pulsar's name for the strategy that was applied. Empty if the schema is invalid, in which case
+    /// `version` is meaningless.
     pub strategy: &'static str,
-    /// Which part of it, and why.
+    /// A description of the part of the schema that is at fault, and why.
     pub reason: String,
 }
 
@@ -22,7 +23,7 @@ impl Incompatible {
         Incompatible { version: 0, strategy: "", reason }
     }
 
-    /// Whether the schema is refused whatever the topic's other schemas are.
+    /// Returns whether the schema is invalid in itself, regardless of the topic's other schemas.
     pub fn is_invalid(&self) -> bool {
         self.strategy.is_empty()
     }
@@ -39,13 +40,13 @@ impl std::fmt::Display for Incompatible {
     }
 }
 
-/// Of type NONE: clients say with it that they send or take bytes, whatever is in them. It follows every schema, and every
-/// schema follows it.
+/// Returns whether the schema has type NONE, which clients use for raw bytes. Such a schema is compatible
+/// with every other schema, in both directions.
 pub fn is_of_bytes(schema: &api::Schema) -> bool {
     schema.r#type == Type::None as i32
 }
 
-/// Whether `new` may follow the versions that are there, oldest first.
+/// Checks that `new` is compatible with the existing `versions`, which are ordered oldest first.
 pub fn check(
     strategy: Strategy,
     versions: &[(u64, &api::Schema)],
@@ -67,7 +68,7 @@ pub fn check(
     Ok(())
 }
 
-/// Whether a consumer with the schema `reader` can read what is in the topic.
+/// Checks that a consumer with the schema `reader` can read the data written with the topic's `versions`.
 pub fn check_consumer(
     strategy: Strategy,
     versions: &[(u64, &api::Schema)],
@@ -94,7 +95,7 @@ fn pairwise(strategy: Strategy, old: &api::Schema, new: &api::Schema) -> Result<
     Ok(())
 }
 
-/// Whether what is written with `writer` can be read with `reader`.
+/// Checks that data written with `writer` can be read with `reader`.
 fn can_read(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
     if reader.r#type != writer.r#type {
         return Err(format!("type {:?} is not {:?}", reader.r#type(), writer.r#type()));
@@ -110,7 +111,7 @@ fn can_read(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
             }
             Ok(())
         }
-        // Primitive types, and what is kept elsewhere, have nothing to compare.
+        // Primitive types and externally managed schemas have no definition to compare.
         _ => Ok(()),
     }
 }
@@ -129,14 +130,16 @@ fn pair(schema: &api::Schema) -> Result<[api::Schema; 2], String> {
     key_value::halves(schema).ok_or_else(|| "a schema is no pair of key and value".to_owned())
 }
 
-/// Clients describe JSON in Avro's form; very old ones by a JSON schema, which says too little to compare two.
+/// Checks that two JSON schemas are compatible. Current clients use Avro's schema syntax. Very old clients
+/// use JSON Schema, which has too little information for a comparison and is always accepted.
 fn json(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
     let is_json =
         |schema: &api::Schema| serde_json::from_slice::<serde_json::Value>(&schema.schema_data).is_ok();
     match (avro::Schema::parse(&reader.schema_data), avro::Schema::parse(&writer.schema_data)) {
         (Ok(reader), Ok(writer)) => avro::can_read(&reader, &writer),
         (Err(_), Err(_)) if is_json(reader) && is_json(writer) => Ok(()),
-        // From the old form to the new one, or back: a client was updated.
+        // A change between the old and the new syntax means that a client was upgraded or downgraded, and is
+        // accepted.
         (Ok(_), Err(_)) if is_json(writer) => Ok(()),
         (Err(_), Ok(_)) if is_json(reader) => Ok(()),
         (Err(reason), _) | (_, Err(reason)) => Err(format!("a schema cannot be understood: {reason}")),
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn each_strategy_asks_its_own_question() {
+    fn each_strategy_checks_its_own_directions() {
         use Strategy::*;
         let one = [record(&[("a", false)])];
         let added = record(&[("a", false), ("b", false)]);
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn transitive_strategies_look_at_every_version() {
+    fn transitive_strategies_check_every_version() {
         let versions = [record(&[]), record(&[("a", true)])];
         let new = record(&[("a", false)]);
         assert_eq!(verdict(Strategy::Backward, &versions, &new, Type::Avro), Ok(()));
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn types_do_not_change_and_primitives_need_no_more() {
+    fn the_type_must_not_change_and_equal_primitives_are_compatible() {
         let text = schema(Type::String, "");
         assert_eq!(check(Strategy::Full, &[(3, &text)], &text), Ok(()));
         let other = check(Strategy::Full, &[(3, &text)], &schema(Type::Int32, ""));
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_stand_beside_every_schema() {
+    fn the_bytes_schema_is_compatible_with_every_schema() {
         let (text, bytes) = (schema(Type::String, ""), schema(Type::None, ""));
         for strategy in [Strategy::Full, Strategy::FullTransitive, Strategy::AlwaysIncompatible] {
             assert_eq!(check(strategy, &[(0, &text)], &bytes), Ok(()));
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn old_json_schemas_are_taken_and_garbage_is_not() {
+    fn old_json_schemas_are_accepted_and_garbage_is_rejected() {
         let (old, new) = (r#"{"type":"object","properties":{}}"#.to_owned(), record(&[("a", false)]));
         assert_eq!(verdict(Strategy::Full, std::slice::from_ref(&old), &new, Type::Json), Ok(()));
         assert_eq!(verdict(Strategy::Full, std::slice::from_ref(&old), &old, Type::Json), Ok(()));
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn both_halves_of_a_pair_count() {
+    fn both_the_key_and_the_value_schema_are_checked() {
         let pair = |key: &str, value: &str| {
             let mut data = Vec::new();
             for part in [key, value] {
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_must_read_what_is_there_and_need_not_be_read() {
+    fn a_consumer_schema_is_only_checked_for_backward_compatibility() {
         let written = schema(Type::Avro, record(&[("a", false)]));
         let fewer = schema(Type::Avro, record(&[]));
         let more = schema(Type::Avro, record(&[("a", false), ("b", false)]));

@@ -1,8 +1,8 @@
-//! KEY_VALUE schemas: a pair of schemas.
+//! Splits a KEY_VALUE schema into its key schema and its value schema.
 
 use magnetar_proto::pulsar::api;
 
-/// The two halves of a KEY_VALUE schema; `None` for data that is no pair.
+/// Returns the key schema and the value schema of a KEY_VALUE schema, or `None` if its data is malformed.
 pub(super) fn halves(schema: &api::Schema) -> Option<[api::Schema; 2]> {
     let (key, rest) = take(&schema.schema_data)?;
     let (value, _) = take(rest)?;
@@ -15,7 +15,8 @@ pub(super) fn halves(schema: &api::Schema) -> Option<[api::Schema; 2]> {
     Some([half(key, "key.schema.type"), half(value, "value.schema.type")])
 }
 
-/// A length that is not positive stands for a half without schema.
+/// Splits a length-prefixed part off `data`, and returns the part and the rest. A zero or negative length
+/// means an empty part.
 pub(super) fn take(data: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = data.split_first_chunk::<4>()?;
     let length = usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0);

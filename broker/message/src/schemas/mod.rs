@@ -1,7 +1,9 @@
-//! Schemas: whether one may follow those that a topic has, and payloads as text.
+//! Checks whether a new schema is compatible with a topic's existing schemas, and converts payloads to and
+//! from text.
 //!
-//! Called by the schema registry before it stores a version, and by the admin API. It must never know of
-//! topics, versions or storage: schemas and a strategy come in, a verdict with its reason comes out.
+//! The schema registry calls this module before it stores a version, and the admin API calls it too. It must
+//! never depend on topics, versions or storage: it takes schemas and a strategy, and returns a verdict with
+//! its reason.
 
 mod avro;
 mod codec;

@@ -1,4 +1,4 @@
-//! Protobuf descriptors: field numbers must not change their meaning.
+//! Parses PROTOBUF_NATIVE schemas and checks their compatibility: a field number must not change its meaning.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,21 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 use serde_json::Value;
 
 const NAME_BYTES_MAX: usize = 1 << 10;
-/// Some 40,000 messages, fields and symbols.
+/// Maximum memory for the full names in one schema. Allows about 40,000 messages, fields and enum values.
 const NAMES_BYTES_MAX: u64 = 8 << 20;
-/// What one takes beside its name, about.
+/// The approximate memory of one message, field or enum value, excluding its name.
 const MEMBER_BYTES: u64 = 128;
 
 const TOO_LARGE: &str = "the descriptors have too many or too long names";
 
-/// A PROTOBUF_NATIVE schema: the root message's name, and all messages by full name.
+/// A parsed PROTOBUF_NATIVE schema: the root message's name, and all messages by full name.
 pub(super) struct Schema {
     root: String,
     messages: BTreeMap<String, DescriptorProto>,
 }
 
 impl Schema {
-    /// Reads Pulsar's JSON around a base64 `FileDescriptorSet`.
+    /// Parses Pulsar's JSON wrapper and the base64 `FileDescriptorSet` in it.
     pub(super) fn parse(data: &[u8]) -> Result<Schema, String> {
         let (root, set) = descriptors(data)?;
         let mut messages = BTreeMap::new();
@@ -36,7 +36,8 @@ impl Schema {
         }
     }
 
-    /// Checks that the schema is well-formed. A schema that is only too large for [`Self::parse`] passes.
+    /// Checks that the schema is well-formed. A schema whose only fault is being too large for
+    /// [`Self::parse`] is accepted.
     pub(super) fn check(data: &[u8]) -> Result<(), String> {
         match Schema::parse(data) {
             Err(reason) if reason != TOO_LARGE => Err(reason),
@@ -45,7 +46,7 @@ impl Schema {
     }
 }
 
-/// The name of the root message, and the files.
+/// Decodes a PROTOBUF_NATIVE schema into the name of its root message and its file descriptors.
 pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), String> {
     let json: Value = serde_json::from_slice(data).map_err(|error| format!("not JSON: {error}"))?;
     let text =
@@ -53,11 +54,12 @@ pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), St
     let root = text("rootMessageTypeName")?.to_owned();
     let set = decode_base64(text("fileDescriptorSet")?.as_bytes()).ok_or("the descriptors are no base64")?;
     let set = FileDescriptorSet::decode(set).map_err(|error| format!("the descriptors: {error}"))?;
-    if is_modest(&set) { Ok((root, set)) } else { Err(TOO_LARGE.into()) }
+    if names_fit_limit(&set) { Ok((root, set)) } else { Err(TOO_LARGE.into()) }
 }
 
-/// Whether its full names fit into memory: each repeats those around it.
-pub(super) fn is_modest(set: &FileDescriptorSet) -> bool {
+/// Returns whether the full names of all types and fields fit the memory limit. Each full name repeats the
+/// names of the enclosing scopes.
+pub(super) fn names_fit_limit(set: &FileDescriptorSet) -> bool {
     let bytes =
         set.file.iter().map(|file| name_bytes(file.package().len(), &file.message_type, &file.enum_type));
     bytes.sum::<u64>() < NAMES_BYTES_MAX
@@ -86,7 +88,7 @@ fn collect(scope: &str, messages: Vec<DescriptorProto>, into: &mut BTreeMap<Stri
     }
 }
 
-/// Whether messages written with `writer` can be read with `reader`.
+/// Checks that messages written with `writer` can be read with `reader`.
 pub(super) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), String> {
     if reader.root != writer.root {
         return Err(format!("the root message is {} instead of {}", reader.root, writer.root));
@@ -120,7 +122,8 @@ fn check_field(read: &FieldDescriptorProto, written: Option<&FieldDescriptorProt
     Ok(())
 }
 
-/// Types of one class are read from each other's bytes without changing what they mean.
+/// Returns the wire-compatibility class of a field's type. Types of one class can read each other's bytes
+/// without changing their meaning.
 fn encoding(field: &FieldDescriptorProto) -> (Type, Option<&str>) {
     let class = match field.r#type() {
         Type::Int64 | Type::Uint64 | Type::Int32 | Type::Bool | Type::Uint32 | Type::Enum => Type::Int64,
@@ -173,8 +176,8 @@ mod tests {
         assert!(can_read(&schema("p.N", vec![]), &base()).unwrap_err().contains("root"));
     }
 
-    /// As clients describe a message: Pulsar's JSON around the descriptors of its file and those that it imports. Here message
-    /// `p.Out` with a field and message `In` nested in it.
+    /// Parses a schema as clients send it: Pulsar's JSON wrapper around the file descriptors. The descriptors
+    /// define the message `p.Out`, with one field and the nested message `In`.
     #[test]
     fn pulsars_json_is_read_with_messages_nested_in_others() {
         const DESCRIPTORS: &str = "ChsSAXAiFgoDT3V0EgkKAWEYASABKAUaBAoCSW4=";

@@ -1,4 +1,5 @@
-//! Protobuf messages as JSON and back, by the two kinds of schema that Pulsar has for them.
+//! Converts Protobuf messages to and from JSON, using either of Pulsar's schema types PROTOBUF and
+//! PROTOBUF_NATIVE.
 
 use std::io::{self, Write};
 
@@ -12,17 +13,18 @@ use serde_json::Value;
 use super::protobuf::descriptors;
 use super::protobuf_pool::pool;
 
-/// A decoded message can take a hundred times its bytes.
+/// Maximum size of a message that is decoded. A decoded message can take a hundred times its encoded size.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 const DEPTH_MAX: u32 = 64;
 
-/// Of a PROTOBUF_NATIVE schema.
+/// Returns the root message descriptor of a PROTOBUF_NATIVE schema.
 pub(super) fn native(schema: &api::Schema) -> Option<MessageDescriptor> {
     let (root, files) = descriptors(&schema.schema_data).ok()?;
     pool(files)?.get_message_by_name(&root)
 }
 
-/// Of a PROTOBUF schema. It numbers the fields of the root only: messages within are bytes, and enums numbers.
+/// Builds a message descriptor from a PROTOBUF schema. That schema has field numbers only for the root
+/// message, so nested messages are treated as bytes and enums as integers.
 pub(super) fn flat(schema: &api::Schema) -> Option<MessageDescriptor> {
     let info = schema.properties.iter().find(|property| property.key == "__PARSING_INFO__")?;
     let field = |info: &Value| {
@@ -47,7 +49,8 @@ pub(super) fn flat(schema: &api::Schema) -> Option<MessageDescriptor> {
     pool(FileDescriptorSet { file })?.get_message_by_name("Root")
 }
 
-/// `None` also for a message with fields that the schema does not know: JSON would hide them.
+/// Writes a message as JSON. Returns `None` if the message is invalid or too large, or has fields unknown to
+/// the schema, which the JSON would hide.
 pub(super) fn to_json(of: &MessageDescriptor, bytes: &[u8], out: &mut dyn Write) -> Option<()> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return None;
@@ -55,7 +58,7 @@ pub(super) fn to_json(of: &MessageDescriptor, bytes: &[u8], out: &mut dyn Write)
     let message = DynamicMessage::decode(of.clone(), bytes).ok().filter(is_known)?;
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
     message
-        .serialize_with_options(&mut serde_json::Serializer::with_formatter(out, Shallow(0)), &options)
+        .serialize_with_options(&mut serde_json::Serializer::with_formatter(out, DepthLimiter(0)), &options)
         .ok()
 }
 
@@ -75,10 +78,11 @@ pub(super) fn from_json(of: &MessageDescriptor, value: &Value) -> Result<Vec<u8>
         .map_err(|error| error.to_string())
 }
 
-/// Counts open objects. An `Any` is decoded while it is written, beyond the decoder's own limit of depth.
-struct Shallow(u32);
+/// A JSON formatter that limits the nesting depth. An `Any` is decoded while it is written, which bypasses
+/// the decoder's own depth limit.
+struct DepthLimiter(u32);
 
-impl serde_json::ser::Formatter for Shallow {
+impl serde_json::ser::Formatter for DepthLimiter {
     fn begin_object<W: ?Sized + Write>(&mut self, out: &mut W) -> io::Result<()> {
         self.0 += 1;
         if self.0 > DEPTH_MAX { Err(io::ErrorKind::InvalidData.into()) } else { out.write_all(b"{") }

@@ -1,5 +1,6 @@
-//! Makes a client's descriptors safe for `prost-reflect`, which expects those of a compiler: others can overflow its stack, which
-//! ends the process, or make it take gigabytes. It is given only what decoding needs.
+//! Sanitizes a client's descriptors for `prost-reflect`, which expects the output of a compiler. Other input
+//! can overflow its stack, which aborts the process, or make it allocate gigabytes. Only the parts that
+//! decoding needs are passed on.
 
 use prost_reflect::{Cardinality, DescriptorPool, MessageDescriptor, Value};
 use prost_types::{
@@ -7,21 +8,23 @@ use prost_types::{
     MessageOptions,
 };
 
-use super::protobuf::is_modest;
+use super::protobuf::names_fit_limit;
 
 const FILES_MAX: usize = 256;
 
-/// `None`: they are too large, not valid, or of an edition.
+/// Builds a descriptor pool. Returns `None` if the files are too large, are invalid, or use Protobuf
+/// editions.
 pub(super) fn pool(files: FileDescriptorSet) -> Option<DescriptorPool> {
     let is_known =
         |file: &FileDescriptorProto| matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3"));
-    if files.file.len() > FILES_MAX || !files.file.iter().all(is_known) || !is_modest(&files) {
+    if files.file.len() > FILES_MAX || !files.file.iter().all(is_known) || !names_fit_limit(&files) {
         return None;
     }
     let names: Vec<_> = (0..files.file.len()).map(|number| number.to_string()).collect();
     let bare = files.file.into_iter().zip(&names).map(|(file, name)| FileDescriptorProto {
         name: Some(name.clone()),
-        // Each imports all, and none publicly: a circle of public imports is followed without end.
+        // Every file imports all files, and none publicly, because `prost-reflect` follows a cycle of public
+        // imports forever.
         dependency: names.clone(),
         package: file.package,
         syntax: file.syntax,
@@ -60,7 +63,8 @@ fn bare_enum(mut of: EnumDescriptorProto) -> EnumDescriptorProto {
     EnumDescriptorProto { name: of.name, value: of.value, options, ..Default::default() }
 }
 
-/// Maps directly within maps are decoded without a limit of depth.
+/// Returns whether a map entry type has a valid key and a non-repeated value. A map directly inside a map
+/// would be decoded without a depth limit.
 fn is_plain_entry(entry: MessageDescriptor) -> bool {
     let single =
         |number| entry.get_field(number).filter(|field| field.cardinality() != Cardinality::Repeated);

@@ -1,4 +1,4 @@
-//! Finds the version of a schema that the topic has already.
+//! Finds the existing version that is equivalent to a given schema.
 
 use std::hash::BuildHasher;
 
@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use super::avro;
 
-/// The version that means the same: of the same type, and the same data or another way to write it.
+/// Returns the known version that is equivalent to `schema`: it has the same type, and the same data or
+/// another notation of the same definition.
 pub fn version_of<'a>(
     known: impl Iterator<Item = (u64, &'a api::Schema)> + Clone,
     schema: &api::Schema,
@@ -22,14 +23,14 @@ pub fn version_of<'a>(
     of_type.find(|(_, known)| normal(known).as_ref() == Some(&wanted)).map(|(version, _)| version)
 }
 
-/// Returns two hashes for finding a schema among many. Schemas with the same data share the first one, and schemas that mean the
-/// same share the second one. [`version_of`] confirms a match.
+/// Returns two hashes for finding a schema among many. Schemas with the same data share the first hash, and
+/// equivalent schemas share the second. [`version_of`] confirms a match.
 pub fn fingerprints(hasher: &impl BuildHasher, schema: &api::Schema) -> [Option<u64>; 2] {
     let exact = hasher.hash_one((false, schema.r#type, &schema.schema_data));
     [Some(exact), normal(schema).map(|normal| hasher.hash_one((true, schema.r#type, normal)))]
 }
 
-/// `None` for types whose data is no JSON in Avro's form.
+/// Returns the canonical form of a schema, or `None` if its type does not use Avro's schema syntax.
 fn normal(schema: &api::Schema) -> Option<Value> {
     let is_avro = matches!(schema.r#type(), Type::Avro | Type::Json | Type::Protobuf);
     let json = is_avro.then(|| serde_json::from_slice(&schema.schema_data).ok()).flatten()?;

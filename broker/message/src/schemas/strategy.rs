@@ -1,29 +1,30 @@
-//! Compatibility strategies of a namespace.
+//! Defines a namespace's schema compatibility strategies and schema policies.
 
-/// `schemaCompatibilityStrategy`.
+/// A schema compatibility strategy, as set by the policy `schemaCompatibilityStrategy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strategy {
-    /// Nothing may follow the first schema.
+    /// No new schema is accepted after the first one.
     AlwaysIncompatible,
-    /// Anything may.
+    /// Every new schema is accepted.
     AlwaysCompatible,
-    /// The new schema reads what the last one wrote.
+    /// The new schema must be able to read data written with the latest schema.
     Backward,
-    /// The last schema reads what the new one writes.
+    /// The latest schema must be able to read data written with the new schema.
     Forward,
-    /// Both.
+    /// The new schema must be both backward and forward compatible with the latest schema.
     #[default]
     Full,
-    /// The new schema reads what any earlier one wrote.
+    /// The new schema must be able to read data written with any earlier schema.
     BackwardTransitive,
-    /// Every earlier schema reads what the new one writes.
+    /// Every earlier schema must be able to read data written with the new schema.
     ForwardTransitive,
-    /// Both.
+    /// The new schema must be both backward and forward compatible with every earlier schema.
     FullTransitive,
 }
 
 impl Strategy {
-    /// By Pulsar's name of it, or the older one of the 'auto update' policy. Unknown and `UNDEFINED`: the default.
+    /// Parses Pulsar's name of a strategy, or its name in the older auto-update policy. Returns the default
+    /// strategy for `UNDEFINED` and for unknown names.
     pub fn parse(name: &str) -> Strategy {
         match name {
             "ALWAYS_INCOMPATIBLE" | "AutoUpdateDisabled" => Strategy::AlwaysIncompatible,
@@ -37,7 +38,7 @@ impl Strategy {
         }
     }
 
-    /// Pulsar's name.
+    /// Returns Pulsar's name for this strategy.
     pub fn name(self) -> &'static str {
         match self {
             Strategy::AlwaysIncompatible => "ALWAYS_INCOMPATIBLE",
@@ -71,13 +72,13 @@ impl Strategy {
     }
 }
 
-/// Everything that decides about a new schema.
+/// The policies that decide whether a topic accepts a new schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     pub strategy: Strategy,
-    /// Producers may bring new schemas; otherwise only operators may.
+    /// Whether producers may register new schemas. If false, only operators may.
     pub auto_update: bool,
-    /// A producer without schema is refused on a topic that has one.
+    /// Whether a producer without a schema is rejected on a topic that has a schema.
     pub enforced: bool,
 }
 

@@ -8,10 +8,12 @@ use serde_json::Value;
 use super::compatibility::Incompatible;
 use super::{avro, key_value, protobuf};
 
-/// Java's JSON parser stops at this nesting depth, so Java clients could not read a deeper schema.
+/// Maximum nesting depth of a schema's JSON. Java's JSON parser stops at this depth, so Java clients could
+/// not read a deeper schema.
 const DEPTH_MAX: usize = 1_000;
 
-/// `serde_json` builds no values at this nesting depth. Only the syntax of such a schema is checked.
+/// The nesting depth at which `serde_json` stops building values. For a schema this deep, only the JSON
+/// syntax is checked.
 const PARSER_DEPTH: usize = 128;
 
 pub fn validate(schema: &api::Schema) -> Result<(), Incompatible> {
@@ -22,7 +24,7 @@ fn check(schema: &api::Schema) -> Result<(), String> {
     let data = &schema.schema_data[..];
     match schema.r#type() {
         Type::Avro | Type::Protobuf => check_json(data, avro::Schema::check),
-        // Old clients describe JSON with a JSON Schema instead of Avro's form.
+        // Old clients describe JSON with a JSON Schema instead of Avro's schema syntax.
         Type::Json => {
             check_json(data, |data| if is_json_schema(data) { Ok(()) } else { avro::Schema::check(data) })
         }
@@ -33,9 +35,9 @@ fn check(schema: &api::Schema) -> Result<(), String> {
             check(&key).map_err(|reason| format!("key: {reason}"))?;
             check(&value).map_err(|reason| format!("value: {reason}"))
         }
-        // Nobody reads a definition from the data of these types.
+        // The data of these types is never parsed as a definition.
         Type::None | Type::AutoConsume | Type::External => Ok(()),
-        // Python's client writes "no definition" as JSON.
+        // The Python client sends a missing definition as JSON `null`.
         _ if matches!(data, b"" | b"null") => Ok(()),
         primitive => Err(format!("type {primitive:?} takes no definition")),
     }

@@ -1,8 +1,9 @@
-//! Connects a Pulsar connection to its [`Session`], if authentication is on.
+//! Links a Pulsar connection to its [`Session`] when authentication is enabled.
 //!
-//! The guard is a task beside the reader, so that messages flow while grants are read. Every request gets its [`Permit`] here, and
-//! producers, consumers and watchers keep theirs. The connection is closed when the session ends. After a revocation the client
-//! reconnects and opens the rest again.
+//! The guard runs as a separate task from the reader, so that messages keep flowing while permissions are
+//! loaded. Every request gets its [`Permit`] here, and producers, consumers and watchers keep theirs. The
+//! connection is closed when the session ends. After a permission is revoked, the client reconnects and
+//! reopens the producers and consumers that are still allowed.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -16,18 +17,18 @@ use crate::connection::context::{Context, Room};
 use crate::outbound::State;
 use crate::wire::refusal::Refusal;
 
-/// Clients take this challenge as a request for fresh credentials.
+/// The AUTH_CHALLENGE data that asks a client for fresh credentials.
 const REFRESH: &[u8] = b"PULSAR_AUTH_REFRESH";
 
-/// The reader's handle to the guard's task.
+/// The reader's handle to the task that authorizes requests and renews credentials.
 pub(crate) struct Guard {
-    /// Bounded by the connection's request semaphore.
+    /// The queue of requests that await authorization. Bounded by the connection's request semaphore.
     requests: mpsc::UnboundedSender<Box<(Room, Request)>>,
     renewals: mpsc::Sender<api::AuthData>,
 }
 
 impl Guard {
-    /// Starts the task, which runs until the connection closes.
+    /// Starts the guard's task, which runs until the connection closes.
     pub(crate) fn start(context: Context, session: Session) -> Self {
         let (requests, requested) = mpsc::unbounded_channel();
         let (renewals, renewed) = mpsc::channel(1);
@@ -46,7 +47,7 @@ impl Guard {
     }
 
     pub(crate) fn on_request(&self, room: Room, request: Request) {
-        // This fails only when the connection is closing.
+        // Sending fails only when the connection is closing.
         let _ = self.requests.send(Box::new((room, request)));
     }
 
@@ -56,7 +57,8 @@ impl Guard {
     }
 }
 
-/// Clients that do not announce support for AUTH_CHALLENGE get it too, because the Rust client answers without announcing it.
+/// Sends AUTH_CHALLENGE to request fresh credentials. It is also sent to clients that do not announce support
+/// for it, because the Rust client responds without announcing it.
 fn challenge(context: &Context, session: &Session) {
     context.send(api::CommandAuthChallenge {
         challenge: Some(api::AuthData {
@@ -68,7 +70,7 @@ fn challenge(context: &Context, session: &Session) {
     });
 }
 
-/// Passes each AUTH_RESPONSE to the session, and returns when one is refused.
+/// Passes each AUTH_RESPONSE to the session, and returns when the session rejects one.
 async fn renew(context: &Context, session: &Session, mut responses: mpsc::Receiver<api::AuthData>) {
     while let Some(response) = responses.recv().await {
         let mut login = session.current_login();
@@ -77,13 +79,13 @@ async fn renew(context: &Context, session: &Session, mut responses: mpsc::Receiv
             Ok(()) | Err(Rejected::Unavailable(_)) => {}
             Err(reason) => {
                 let peer = &context.outbound.client().address;
-                return tracing::info!(peer, %reason, "closing a connection whose new credentials were refused");
+                return tracing::info!(peer, %reason, "the client's renewed credentials were rejected; closing the connection");
             }
         }
     }
 }
 
-/// Hands requests to their handlers in order.
+/// Authorizes requests in arrival order, and passes each permitted request to its handler.
 async fn check_requests(
     context: &Context,
     session: &Session,
@@ -105,7 +107,7 @@ async fn permit(session: &Session, request: &Request) -> Result<Permit, Refusal>
 }
 
 fn refuse(context: &Context, request: &Request, refusal: Refusal) {
-    tracing::info!(peer = context.outbound.client().address, reason = refusal.message, "refused a request");
+    tracing::info!(peer = context.outbound.client().address, reason = refusal.message, "rejected a request that could not be authorized");
     match request.refused(refusal) {
         Some(answer) => context.send(answer),
         None => context.outbound.close(),

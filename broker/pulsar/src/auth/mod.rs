@@ -1,4 +1,4 @@
-//! Authentication and permissions of a connection: the check of every request, and the renewal of credentials.
+//! Authorizes every request of a connection, and renews the connection's credentials.
 
 pub(crate) mod guard;
 pub(crate) mod permissions;

@@ -1,4 +1,5 @@
-//! What each request needs, and how it is refused. A new request does not compile without its permissions.
+//! Defines the permissions that each request needs, and the response that rejects it. A new request type does
+//! not compile until its permissions are listed.
 
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_proto::pulsar::{Command, api};
@@ -8,25 +9,27 @@ use crate::discovery::lookup;
 use crate::scalable::{layouts, members, scalable_watchers};
 use crate::wire::refusal::Refusal;
 
-/// Names are cached and logged also for roles that may do nothing.
+/// Maximum length of a topic, namespace or subscription name. Names are cached and logged even for roles
+/// without any permission.
 const NAME_BYTES_MAX: usize = 4096;
 
-fn short(name: &str) -> Result<&str, Refusal> {
+fn check_length(name: &str) -> Result<&str, Refusal> {
     match name.len() <= NAME_BYTES_MAX {
         true => Ok(name),
-        false => Err(Refusal::not_allowed(format!("a name has {NAME_BYTES_MAX} bytes at most"))),
+        false => Err(Refusal::not_allowed(format!("a topic, namespace or subscription name must not be longer than {NAME_BYTES_MAX} bytes"))),
     }
 }
 
 impl Request {
-    /// All of these. SEND, FLOW and ACK need none: they name a producer or consumer that was checked.
+    /// Returns the permissions that this request needs; all of them are required. SEND, FLOW and ACK need
+    /// none, because they refer to a producer or consumer that was already authorized.
     pub(crate) fn permissions(&self) -> Result<Vec<Permission>, Refusal> {
-        let topic = |name: &str| Ok::<_, Refusal>(Scope::Topic(short(name)?.parse()?));
-        let namespace = |name: &str| Ok::<_, Refusal>(Scope::Namespace(short(name)?.parse()?));
+        let topic = |name: &str| Ok::<_, Refusal>(Scope::Topic(check_length(name)?.parse()?));
+        let namespace = |name: &str| Ok::<_, Refusal>(Scope::Namespace(check_length(name)?.parse()?));
         let consume = |name: &str, subscription: &str| {
             Ok::<_, Refusal>(Permission::Consume(
                 topic(name)?,
-                Subscriptions::Named(short(subscription)?.to_owned()),
+                Subscriptions::Named(check_length(subscription)?.to_owned()),
             ))
         };
         Ok(match self {
@@ -44,7 +47,7 @@ impl Request {
             Self::GetTopicsOfNamespace(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             Self::WatchTopicList(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             Self::WatchScalableTopics(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
-            // About what this connection has opened.
+            // These requests refer to something that this connection has already opened.
             Self::CloseProducer(_)
             | Self::CloseConsumer(_)
             | Self::Unsubscribe(_)
@@ -58,7 +61,8 @@ impl Request {
         })
     }
 
-    /// The answer that its client waits for, of a request that needs a permission.
+    /// Returns the response that reports `error` for this request, or `None` for a request that needs no
+    /// permission.
     pub(crate) fn refused(&self, refusal: Refusal) -> Option<Command> {
         let (error_code, error_message) = (Some(refusal.code as i32), Some(refusal.message.clone()));
         Some(match self {

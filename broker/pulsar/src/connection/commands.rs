@@ -1,4 +1,4 @@
-//! Which handler a command goes to, and which commands a client may not send at all.
+//! Routes each command to its handler, and identifies the commands that a client must not send.
 
 use magnetar_proto::pulsar::{Command, api};
 
@@ -7,25 +7,26 @@ use crate::messaging::creating::Wanted;
 use crate::messaging::producer::transactions_are_off;
 use crate::wire::refusal::Refusal;
 
-/// What kind of treatment a command needs from the connection's reader.
+/// The way in which the connection's reader handles a command.
 pub(crate) enum Route {
-    /// CONNECT.
+    /// The CONNECT command that opens the connection.
     Handshake(Box<api::CommandConnect>),
-    /// Fresh credentials.
+    /// An AUTH_RESPONSE with renewed credentials.
     Renewal(api::CommandAuthResponse),
-    /// Answered on the spot.
+    /// A PING, which the reader answers immediately.
     Ping,
-    /// A sign of life and nothing else.
+    /// A PONG, which only shows that the client is alive.
     Pong,
-    /// Needs a share of the publish budget.
+    /// A SEND, which must acquire a share of the publish budget.
     Publish(api::CommandSend),
-    /// Goes to a consumer's topic at once; no task, no answer to wait for.
+    /// A command that is passed directly to a consumer's topic, without a task and without waiting for a
+    /// result.
     Consumer(ConsumerCommand),
-    /// Worked on beside the reader.
+    /// A request that runs in its own task, concurrently with the reader.
     Request(Request),
-    /// Answered with an error: this broker does not do it.
+    /// A command that this broker does not support. The client receives the error.
     Refused { request_id: u64, refusal: Refusal },
-    /// No client may send it: the connection ends.
+    /// A command that no client may send. The connection is closed.
     Violation,
 }
 
@@ -59,7 +60,7 @@ pub(crate) enum Request {
     WatchScalableTopicsClose(api::CommandWatchScalableTopicsClose),
 }
 
-/// Exhaustive, so that a new command cannot be forgotten.
+/// Classifies a command. The match is exhaustive, so that a new command cannot be forgotten.
 pub(crate) fn route(command: Command) -> Route {
     match command {
         Command::Connect(command) => Route::Handshake(command),
@@ -106,7 +107,7 @@ pub(crate) fn route(command: Command) -> Route {
         Command::WatchScalableTopicsClose(command) => {
             Route::Request(Request::WatchScalableTopicsClose(command))
         }
-        // Answers and notices that only a broker sends.
+        // Only a broker sends these responses and notifications.
         Command::Connected(_)
         | Command::SendReceipt(_)
         | Command::SendError(_)
@@ -173,7 +174,8 @@ impl Context {
         }
     }
 
-    /// Gives the topic the command went to.
+    /// Passes a FLOW, ACK or REDELIVER command to the consumer's topic, and returns that topic if the command
+    /// was passed on.
     pub(crate) fn on_consumer_command(
         &self,
         command: ConsumerCommand,

@@ -1,4 +1,4 @@
-//! What the handlers of one connection's commands share.
+//! Holds the state that the command handlers of one connection share.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,29 +18,29 @@ use crate::scalable::layouts::LAYOUTS_MAX;
 use crate::scalable::members::MEMBERSHIPS_MAX;
 use crate::wire::refusal::Refusal;
 
-/// Requests of one connection that are worked on at a time. Beyond it the connection is not read: a client that
-/// re-creates thousands of producers after a restart is served in order rather than refused.
+/// Maximum number of concurrent requests per connection. At this limit the broker stops reading, so a client
+/// that recreates thousands of producers after a restart is served in order instead of being rejected.
 const REQUESTS_MAX: usize = 1_000;
 
-/// Cheap to clone.
+/// The state that the command handlers of one connection share. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) service: Arc<BrokerService>,
     pub(crate) outbound: Outbound,
     pub(crate) caller: Arc<Caller>,
-    /// Of the request that this clone works on.
+    /// The authorization of the request that this clone of the context handles.
     pub(crate) permit: Permit,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) watchers: Arc<OpenRequests>,
     pub(crate) scalable_watchers: Arc<OpenRequests>,
-    /// Sessions for the layout of topics.
+    /// The open sessions that follow the segment layout of a topic.
     pub(crate) layouts: Arc<OpenRequests>,
-    /// Of groups of consumers.
+    /// The connection's memberships in the consumer groups of scalable topics.
     pub(crate) memberships: Arc<OpenRequests>,
     requests: Arc<Semaphore>,
 }
 
-/// The resources that a request holds until it is done.
+/// The concurrency slot and the memory that a request holds until it completes.
 pub(crate) struct Room {
     _slot: OwnedSemaphorePermit,
     _memory: Received,
@@ -66,7 +66,7 @@ impl Context {
         Context { permit, ..self.clone() }
     }
 
-    /// Waits until the connection may start another request.
+    /// Waits until the connection may start another request, and returns the permit for it.
     pub(crate) async fn room(requests: Arc<Semaphore>, memory: Received) -> Room {
         let slot = requests.acquire_owned().await.expect("the semaphore is never closed");
         Room { _slot: slot, _memory: memory }
@@ -76,7 +76,7 @@ impl Context {
         Arc::clone(&self.requests)
     }
 
-    /// Works on a request beside the connection's reader.
+    /// Runs a request in its own task, and releases the permit when the request completes.
     pub(crate) fn spawn(&self, room: Room, work: impl Future<Output = ()> + Send + 'static) {
         tokio::spawn(async move {
             work.await;
@@ -96,7 +96,7 @@ impl Context {
         self.send(refusal.answer(request_id));
     }
 
-    /// SUCCESS or ERROR.
+    /// Sends SUCCESS or ERROR for a request, depending on `result`.
     pub(crate) fn answer(&self, request_id: u64, result: Result<(), Refusal>) {
         match result {
             Ok(()) => self.succeed(request_id),
@@ -104,8 +104,8 @@ impl Context {
         }
     }
 
-    /// Whether a connection that turned out to be gone stood in the way: it holds nothing any more, and the request may be
-    /// repeated.
+    /// Returns whether a ProducerBusy or ConsumerBusy error was caused by a connection that turns out to be
+    /// dead. If so, that connection is removed from the topic and the request may be retried.
     pub(crate) async fn holder_is_gone(&self, topic: &Handle, error: &TopicError) -> bool {
         let (TopicError::ProducerBusy { holder: Some(Holder(holder)), .. }
         | TopicError::ConsumerBusy { holder: Some(Holder(holder)), .. }) = error
@@ -115,7 +115,7 @@ impl Context {
         if *holder == self.outbound.id() {
             return false;
         }
-        // One that is not listed any more has left its topics.
+        // A connection that is not registered has already left its topics.
         let Some(connection) = self.service.connections.find(*holder) else { return true };
         let gone = connection.is_gone(&self.service.clock, self.service.config.liveness_check).await;
         if gone {
@@ -125,7 +125,7 @@ impl Context {
     }
 }
 
-/// Key-value pairs of the wire; of a repeated key the last counts.
+/// Converts the protocol's key-value pairs to a map. If a key is repeated, the last value wins.
 pub(crate) fn properties(pairs: Vec<api::KeyValue>) -> std::collections::BTreeMap<String, String> {
     pairs.into_iter().map(|pair| (pair.key, pair.value)).collect()
 }

@@ -1,4 +1,5 @@
-//! CONNECT: what the client may expect of this broker, and what the broker learns about the client.
+//! Handles the CONNECT handshake: extracts the client's details and credentials, and builds the CONNECTED
+//! response.
 
 use magnetar_broker_core::access::Login;
 use magnetar_common::identity::Credentials;
@@ -7,16 +8,16 @@ use magnetar_proto::pulsar::api;
 
 use crate::outbound::ClientInfo;
 
-/// Newest protocol version spoken here.
+/// The newest protocol version that this broker supports.
 const PROTOCOL_VERSION: i32 = 21;
 
-/// Tools print it and do not parse it.
+/// The server version in CONNECTED. Tools print it but do not parse it.
 const SERVER_VERSION: &str = concat!("Magnetar ", env!("CARGO_PKG_VERSION"));
 
-/// What a name of a client library may reasonably take in logs and statistics.
+/// Maximum length of a client's version string in logs and statistics.
 const CLIENT_VERSION_CHARS_MAX: usize = 256;
 
-/// What CONNECT says about the client.
+/// Extracts the client's version and features from CONNECT.
 pub(crate) fn client_info(connect: &api::CommandConnect, link: &Link, now_ms: u64) -> ClientInfo {
     ClientInfo {
         version: connect.client_version.chars().take(CLIENT_VERSION_CHARS_MAX).collect(),
@@ -28,18 +29,19 @@ pub(crate) fn client_info(connect: &api::CommandConnect, link: &Link, now_ms: u6
     }
 }
 
-/// Who the client says it is.
+/// Extracts the client's credentials and original principal from CONNECT.
 pub(crate) fn login(connect: &api::CommandConnect) -> Login {
     let credentials = Credentials::of_method(connect.auth_method_name(), connect.auth_data());
     Login { credentials, original: connect.original_principal.clone() }
 }
 
-/// The answer. Only features that work here are offered: an offered one is used.
+/// Builds the CONNECTED response. It advertises only supported features, because clients use every feature
+/// that is advertised.
 pub(crate) fn connected(client: &ClientInfo, max_message_bytes: usize) -> api::CommandConnected {
     let feature_flags = api::FeatureFlags {
         supports_topic_watchers: Some(true),
         supports_get_partitioned_metadata_without_auto_creation: Some(true),
-        // Pulsar 5's client refuses a broker without it also where it wants a regular topic.
+        // The Pulsar 5 client rejects a broker without this flag, even if it uses only regular topics.
         supports_scalable_topics: Some(true),
         ..api::FeatureFlags::default()
     };

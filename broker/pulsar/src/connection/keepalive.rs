@@ -1,18 +1,19 @@
-//! When a silent peer is pinged and when it is given up. Sans-IO: ticks in, decisions out.
+//! Decides when to ping a silent client and when to disconnect it. No IO: the caller supplies the ticks.
 
-/// What to do at a tick.
+/// The action to take at a keep-alive tick.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tick {
     Ping,
-    /// The reason, for the log.
+    /// Closes the connection. The string is the reason for the log.
     Close(&'static str),
 }
 
-/// One tick comes each keep-alive interval. Any byte from the peer is a sign of life.
+/// The keep-alive state of a connection, which receives one tick per keep-alive interval. Any byte from the
+/// client proves that it is alive.
 #[derive(Debug, Default)]
 pub(crate) struct KeepAlive {
     connected: bool,
-    /// A PING went out and nothing at all came back yet.
+    /// Whether a PING was sent and no bytes have been received since.
     waiting: bool,
 }
 
@@ -21,17 +22,17 @@ impl KeepAlive {
         self.connected = true;
     }
 
-    /// Bytes came, or could not come because we did not read.
+    /// Records that bytes were received, or that the broker had paused reading and so could not receive any.
     pub(crate) fn on_life(&mut self) {
         self.waiting = false;
     }
 
     pub(crate) fn on_tick(&mut self) -> Tick {
         if !self.connected {
-            return Tick::Close("no CONNECT within the keep-alive interval");
+            return Tick::Close("the client did not send CONNECT within the keep-alive interval");
         }
         if self.waiting {
-            return Tick::Close("no sign of life since the last PING");
+            return Tick::Close("the client has sent nothing since the last PING");
         }
         self.waiting = true;
         Tick::Ping
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_never_says_connect_is_closed_at_the_first_tick() {
+    fn a_peer_that_never_sends_connect_is_closed_at_the_first_tick() {
         assert!(matches!(KeepAlive::default().on_tick(), Tick::Close(_)));
     }
 

@@ -1,5 +1,6 @@
-//! Is the connection in a newcomer's way still alive? A client whose machine died comes back before its old
-//! connection is noticed to be gone, and must not be told that it is in its own way.
+//! Checks whether a connection that blocks a new producer or consumer is still alive. After a crash, a client
+//! may reconnect before the broker notices that its old connection is dead, and that connection must not
+//! block it.
 
 use std::time::Duration;
 
@@ -8,10 +9,12 @@ use magnetar_proto::pulsar::api;
 
 use crate::outbound::{Outbound, State};
 
-/// Pings the holder and waits for its PONG, its end, or `patience`. A silent one is disconnected then; one that sent
-/// anything else, or that we did not listen to, is not. True: it is gone.
+/// Pings `holder` and returns true if that connection is dead. Waits for a PONG, for the connection to close,
+/// or for `timeout`. After the timeout, a connection that sent nothing is aborted, unless the broker had
+/// paused reading from it.
 ///
-/// Other bytes are no answer at once: they may be the last ones before an end that stands right behind them in its socket.
+/// Bytes other than a PONG do not end the wait early, because they may be the last bytes before the end of
+/// the stream.
 pub(crate) async fn is_gone(holder: &Outbound, clock: &SharedClock, patience: Duration) -> bool {
     let (pongs, received) = (holder.pongs_so_far(), holder.received_so_far());
     holder.send(api::CommandPing {}.into());
@@ -27,7 +30,8 @@ pub(crate) async fn is_gone(holder: &Outbound, clock: &SharedClock, patience: Du
             tracing::warn!(
                 peer = client.address,
                 client = client.version,
-                "connection in the way of a new producer or consumer does not answer; disconnecting it"
+                "a connection that blocks a new producer or consumer does not respond to PING; \
+                 disconnecting it"
             );
             holder.abort();
             true
@@ -76,8 +80,8 @@ mod tests {
         assert!(holder.is_closed());
     }
 
-    /// A client that comes back on a new connection was told that it is in its own way: what its old one had sent last was
-    /// taken for a sign of life, although its end was the next thing to be read.
+    /// Regression test: a reconnecting client was blocked by its own old connection. The last bytes of that
+    /// connection were treated as proof of life, although the end of the stream followed them.
     #[tokio::test]
     async fn a_holder_that_ends_after_its_last_bytes_is_gone() {
         let clock = ManualClock::new();

@@ -1,8 +1,8 @@
-//! One client's connection, from its first byte to its last.
+//! Serves one Pulsar connection from the handshake until it closes.
 //!
-//! The reader task decodes frames and acts on them in order. It stops reading while the broker has no room for what
-//! it would read (publish budget, a topic's mailbox, requests under way); the peer is pinged meanwhile, so that it
-//! does not take our silence for death, and its own silence does not count.
+//! The reader task decodes frames and handles them in order. It stops reading while the broker has no
+//! capacity (publish budget, a topic's mailbox, requests in progress). During such a pause the broker pings
+//! the client, so that the client does not time out, and the client's own keep-alive timeout is suspended.
 
 pub(crate) mod commands;
 pub(crate) mod context;
@@ -39,27 +39,29 @@ use crate::messaging::producer::Send;
 use crate::outbound::slow_clients::SlowClients;
 use crate::outbound::writer::write_frames;
 
-/// While reading is paused the peer is pinged this often: well below the 30 s after which clients give up.
+/// Interval between PINGs while reading is paused. It is well below the 30 s after which clients close a
+/// silent connection.
 const PAUSE_PING: Duration = Duration::from_secs(10);
 
-/// How long the last frames (an ERROR, CLOSE_*) may take to leave.
+/// Timeout for writing the last frames (an ERROR, CLOSE_*) before the connection is aborted.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The largest CONNECT of a stranger: the longest token fits, and the frame fits the first read buffer.
+/// Maximum size of a CONNECT frame from an unauthenticated client. Fits the longest token, and fits in the
+/// first read buffer.
 const CONNECT_BYTES_MAX: usize = 24 * 1024;
-/// The request id of an ERROR that answers CONNECT: -1.
+/// The request id of an ERROR in response to CONNECT: -1 on the wire.
 const NO_REQUEST: u64 = u64::MAX;
 
-/// Why a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
 enum End {
-    /// The peer closed it, or it broke: nothing worth a warning.
+    /// The client closed the connection, or the network failed. This is not logged as a warning.
     #[error("{0}")]
     Gone(String),
-    /// The broker closed it, and has said why.
+    /// The broker closed the connection, and has already logged the reason.
     #[error("closed by the broker")]
     Closed,
-    /// The peer is taken for dead.
+    /// The client timed out and is considered dead.
     #[error("{0}")]
     Silent(&'static str),
     #[error(transparent)]
@@ -96,8 +98,9 @@ impl service::Connection for Outbound {
     }
 }
 
-/// Serves a connection until it ends; its producers and consumers are gone from their topics when this returns.
-/// With authentication it must be admitted by `deadline`, on the broker's clock.
+/// Serves a connection until it ends. When this returns, the connection's producers and consumers have been
+/// removed from their topics. If authentication is enabled, the client must authenticate by `deadline`, on
+/// the broker's clock.
 pub(crate) async fn serve(
     slow_clients: SlowClients,
     service: Arc<BrokerService>,
@@ -106,7 +109,7 @@ pub(crate) async fn serve(
     deadline: Duration,
 ) {
     let connection = service.connections.next_id();
-    let outbound = Outbound::among(slow_clients, connection, stream.peer.clone());
+    let outbound = Outbound::with_shared_limit(slow_clients, connection, stream.peer.clone());
     let context = Context::new(Arc::clone(&service), outbound.clone());
     let registered = service.connections.register(connection, outbound.clone());
     let writer = {
@@ -135,7 +138,8 @@ pub(crate) async fn serve(
     if tokio::time::timeout(FLUSH_PATIENCE, outbound.reached(State::Aborted)).await.is_err() {
         outbound.abort();
     }
-    // A failed write shows up as the reader's end too, and the task cannot panic on bytes.
+    // The result is ignored: a failed write also ends the reader, and no input can make the writer task
+    // panic.
     let _ = writer.await;
     drop(registered);
 }
@@ -145,10 +149,10 @@ fn log_end(outbound: &Outbound, end: &End) {
     match end {
         End::Gone(reason) => tracing::debug!(peer, client, reason, "connection ended"),
         End::Closed => tracing::debug!(peer, client, "connection closed by the broker"),
-        End::Silent(reason) => tracing::info!(peer, client, reason, "closing a silent connection"),
-        End::Rejected(reason) => tracing::info!(peer, %reason, "refused a connection"),
+        End::Silent(reason) => tracing::info!(peer, client, reason, "the client timed out; closing the connection"),
+        End::Rejected(reason) => tracing::info!(peer, %reason, "rejected a connection because authentication failed"),
         End::Frame(_) | End::Violation(_) => {
-            tracing::warn!(peer, client, reason = %end, "closing a connection that broke the protocol");
+            tracing::warn!(peer, client, reason = %end, "closing a connection because the client violated the protocol");
         }
     }
 }
@@ -159,7 +163,7 @@ struct Reader {
     keepalive: KeepAlive,
     connected: bool,
     link: Link,
-    /// Set by CONNECT where authentication is on.
+    /// The task that authorizes requests. Set by CONNECT if authentication is enabled.
     guard: Option<Guard>,
 }
 
@@ -189,7 +193,7 @@ impl Reader {
                 () = &mut closed => return Err(End::Closed),
                 admitted = Box::pin(self.admit(&mut buffer)) => admitted?,
                 () = clock.sleep(deadline.saturating_sub(clock.now())) => {
-                    return Err(End::Silent("not authenticated in time"));
+                    return Err(End::Silent("the client did not authenticate before the timeout"));
                 }
             }
         }
@@ -198,7 +202,8 @@ impl Reader {
                 && let Some(frame) = decoder.decode(&mut buffer)?
             {
                 self.on_frame(frame, intake.finish(&mut buffer)).await?;
-                // A producer that floods leaves the thread to other connections now and then.
+                // Yielding periodically keeps a very fast producer from starving other connections on this
+                // thread.
                 tokio::task::consume_budget().await;
             }
             if let Some(frame_bytes) = large_frames::incomplete(&buffer, frame_bytes_max) {
@@ -228,7 +233,7 @@ impl Reader {
         }
     }
 
-    /// A stranger's first frame must be a small CONNECT with good credentials.
+    /// Authenticates a new connection. Its first frame must be a small CONNECT with valid credentials.
     async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), End> {
         let frame = self.small_frame(buffer).await?;
         let outcome = self.on_frame(frame, Received::default()).await;
@@ -239,13 +244,16 @@ impl Reader {
             && let Some(answer) = request.refused(rejected.clone().into())
         {
             self.context.send(answer);
-            // Go's client would see the end of the connection before the answer.
+            // Without this delay, the Go client would notice the closed connection before it reads the
+            // response.
             self.context.service.clock.sleep(FLUSH_PATIENCE).await;
         }
         outcome
     }
 
-    /// Some clients are told CONNECTED all the same, so that the reason reaches their application. Nothing is served to them.
+    /// Returns whether a failed login is reported in the response to the first request instead of CONNECT.
+    /// Some clients discard the reason of a rejected CONNECT, so they receive CONNECTED, but none of their
+    /// requests is served.
     fn refuses_first_request(&self, rejected: &Rejected) -> bool {
         self.context.service.access.is_on()
             && self.context.outbound.client().ignores_refused_connect()
@@ -267,12 +275,12 @@ impl Reader {
         let Frame { command, payload } = frame;
         let route = route(command);
         if !self.connected && !matches!(route, Route::Handshake(_)) {
-            return Err(End::Violation("a command before CONNECT".to_owned()));
+            return Err(End::Violation("the client sent a command before CONNECT".to_owned()));
         }
         match route {
             Route::Handshake(connect) => Box::pin(self.on_connect(&connect)).await,
             Route::Renewal(answer) => {
-                let unasked = || End::Violation("AUTH_RESPONSE without a challenge".to_owned());
+                let unasked = || End::Violation("the client sent AUTH_RESPONSE without a challenge".to_owned());
                 self.guard.as_ref().ok_or_else(unasked)?.on_renewal(answer.response.unwrap_or_default());
                 Ok(())
             }
@@ -301,13 +309,13 @@ impl Reader {
                 self.context.refuse(request_id, refusal);
                 Ok(())
             }
-            Route::Violation => Err(End::Violation("a command that only a broker sends".to_owned())),
+            Route::Violation => Err(End::Violation("the client sent a command that only a broker may send".to_owned())),
         }
     }
 
     async fn on_connect(&mut self, connect: &api::CommandConnect) -> Result<(), End> {
         if self.connected {
-            return Err(End::Violation("a second CONNECT".to_owned()));
+            return Err(End::Violation("the client sent a second CONNECT".to_owned()));
         }
         let service = &self.context.service;
         let outbound = &self.context.outbound;
@@ -346,7 +354,7 @@ impl Reader {
         message: Option<Bytes>,
         memory: Received,
     ) -> Result<(), End> {
-        let message = message.ok_or_else(|| End::Violation("SEND without a message".to_owned()))?;
+        let message = message.ok_or_else(|| End::Violation("the client sent SEND without a message".to_owned()))?;
         let topic = match self.context.check_send(&send, &message).map_err(End::Violation)? {
             Send::To(topic) => topic,
             Send::Done => return Ok(()),
@@ -357,13 +365,14 @@ impl Reader {
             Some(ticket) => ticket,
             None => self.pause(budget.acquire(bytes)).await?,
         };
-        // From here on the message counts against the publish budget.
+        // From here on the message counts against the publish budget instead of the request memory.
         drop(memory);
         self.context.publish(&topic, &send, message, ticket);
         self.pause(topic.ready()).await
     }
 
-    /// Waits without reading, for as long as it takes, unless the connection is closed from our side.
+    /// Stops reading until `wait` completes, without a timeout. Returns an error if the broker closes the
+    /// connection meanwhile.
     async fn pause<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, End> {
         let outbound = &self.context.outbound;
         tokio::pin!(wait);
@@ -377,7 +386,7 @@ impl Reader {
             tokio::select! {
                 biased;
                 done = &mut wait => {
-                    // The peer may well have spoken; we did not listen.
+                    // The client may have sent data during the pause, so the keep-alive timeout restarts.
                     self.keepalive.on_life();
                     outbound.set_paused(false);
                     return Ok(done);
@@ -391,8 +400,8 @@ impl Reader {
 
 fn at_end_of_stream(unread: &BytesMut) -> End {
     if unread.is_empty() {
-        End::Gone("the peer closed it".to_owned())
+        End::Gone("the client closed the connection".to_owned())
     } else {
-        End::Gone(format!("the peer closed it inside a frame, after {} bytes", unread.len()))
+        End::Gone(format!("the client closed the connection after {} bytes of an incomplete frame", unread.len()))
     }
 }

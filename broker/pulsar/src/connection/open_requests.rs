@@ -1,13 +1,14 @@
-//! Requests that are answered again and again: what a client has open on its connection under ids of its own choice.
+//! Tracks a connection's long-lived requests, which receive repeated updates under ids that the client
+//! chooses.
 //!
-//! Watchers of topics, sessions for a topic's layout and memberships of groups are kept here, each kind by itself.
+//! Topic watchers, layout sessions and group memberships each have their own table.
 
 use std::collections::HashMap;
 
 use magnetar_common::shutdown::Signal;
 use parking_lot::{Mutex, MutexGuard};
 
-/// One kind of them on one connection, by their ids; giving the signal ends one.
+/// A connection's open long-lived requests of one kind, by id. Each has a signal that stops it.
 pub(crate) struct OpenRequests {
     max: usize,
     table: Mutex<Table>,
@@ -15,7 +16,7 @@ pub(crate) struct OpenRequests {
 
 #[derive(Default)]
 struct Table {
-    /// The connection is gone: nothing stands any more.
+    /// Whether the connection has closed. New requests are then stopped immediately.
     ended: bool,
     open: HashMap<u64, Signal>,
 }
@@ -25,7 +26,8 @@ impl OpenRequests {
         OpenRequests { max, table: Mutex::default() }
     }
 
-    /// `None`: there are too many. An id that is in use is taken over: its client asks again because it got no answer.
+    /// Registers a request and returns its stop signal, or `None` if too many are open. A request with the
+    /// same id is stopped and replaced, because the client retries when it gets no response.
     pub(crate) fn begin(&self, id: u64) -> Option<Signal> {
         let mut table = self.table();
         if table.open.len() >= self.max && !table.open.contains_key(&id) {
@@ -40,7 +42,7 @@ impl OpenRequests {
         Some(stop)
     }
 
-    /// The client closed it.
+    /// Stops and removes a request that the client has closed.
     pub(crate) fn stop(&self, id: u64) {
         let mut table = self.table();
         if let Some(stop) = table.open.remove(&id) {
@@ -48,7 +50,8 @@ impl OpenRequests {
         }
     }
 
-    /// It ended by itself; `stop` is what it began with. Its id may stand for another one by now.
+    /// Removes a request that ended by itself. `stop` is the signal from [`Self::begin`]; if it has fired,
+    /// the id may already belong to a newer request and is left alone.
     pub(crate) fn done(&self, id: u64, stop: &Signal) {
         let mut table = self.table();
         if !stop.is_given() {
@@ -56,7 +59,7 @@ impl OpenRequests {
         }
     }
 
-    /// The connection is gone.
+    /// Stops all requests because the connection has closed.
     pub(crate) fn end(&self) {
         let mut table = self.table();
         table.ended = true;
@@ -73,19 +76,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_is_opened_again_ends_what_it_stood_for() {
+    fn reusing_an_id_stops_the_previous_request() {
         let requests = OpenRequests::new(1);
         let first = requests.begin(1).expect("room");
         let second = requests.begin(1).expect("the same id");
         assert!(first.is_given() && !second.is_given());
         requests.done(1, &first);
-        assert!(requests.begin(2).is_none(), "the second still stands");
+        assert!(requests.begin(2).is_none(), "the second request is still open");
         requests.done(1, &second);
         assert!(requests.begin(2).is_some());
     }
 
     #[test]
-    fn nothing_stands_after_the_end() {
+    fn all_requests_stop_when_the_connection_ends() {
         let requests = OpenRequests::new(9);
         let before = requests.begin(1).expect("room");
         requests.end();

@@ -1,4 +1,4 @@
-//! Where a topic is, how many partitions it has, and which topics a namespace has.
+//! Handles topic lookups, partition metadata requests, and listings of a namespace's topics.
 
 use bytes::Bytes;
 use magnetar_broker_core::namespace::{Asked, Located, topic_list};
@@ -30,7 +30,8 @@ impl Context {
         let context = self.clone();
         self.spawn(room, async move {
             let outcome = context.locate(&command).await;
-            // The proxy's way leads to this broker only.
+            // `proxy_through_service_url` can reach only this broker, so it is set only for a single broker
+            // that advertises a loopback address.
             let ownership = &context.service.ownership;
             let through_proxy = !ownership.is_shared() && context.service.config.advertises_loopback();
             context.send(lookup_response(command.request_id, outcome, through_proxy));
@@ -55,19 +56,19 @@ impl Context {
         });
     }
 
-    /// The answer as a frame.
+    /// Lists a namespace's topics, and returns the response as an encoded frame.
     async fn list_topics(&self, command: &api::CommandGetTopicsOfNamespace) -> Result<Bytes, Refusal> {
         let namespace: NamespaceName = command.namespace.parse()?;
-        let mut passing = Vec::new();
+        let mut non_persistent = Vec::new();
         if command.mode() != Mode::Persistent {
             let listed = self.service.non_persistent_topics(&namespace).await;
-            passing = listed.map_err(|error| Refusal::not_ready(error.to_string()))?;
+            non_persistent = listed.map_err(|error| Refusal::not_ready(error.to_string()))?;
         }
         if command.mode() == Mode::NonPersistent {
-            return Ok(topics_frame(command, passing.iter()).into());
+            return Ok(topics_frame(command, non_persistent.iter()).into());
         }
         let command = command.clone();
-        let encode = move |stored: &[TopicName]| topics_frame(&command, stored.iter().chain(&passing));
+        let encode = move |stored: &[TopicName]| topics_frame(&command, stored.iter().chain(&non_persistent));
         Ok(self.service.list_topics(&namespace, encode).await?)
     }
 }
@@ -95,7 +96,7 @@ fn topics_frame<'a>(
 
 fn too_many() -> Refusal {
     let text =
-        "the broker answers as many lookups as its setting maxConcurrentLookupRequest allows; try again";
+        "too many concurrent lookups on this broker (see maxConcurrentLookupRequest); retry later";
     Refusal::new(api::ServerError::TooManyRequests, text)
 }
 
@@ -119,7 +120,8 @@ pub(crate) fn partitions_response(
     response
 }
 
-/// 'Connect' to who serves the topic, 'redirect' to who knows more.
+/// Builds a lookup response: `Connect` with the topic's owner, `Redirect` with the broker to ask next, or
+/// `Failed`.
 pub(crate) fn lookup_response(
     request_id: u64,
     outcome: Result<Located, Refusal>,

@@ -1,4 +1,4 @@
-//! The commands with which clients find topics and their brokers.
+//! Handles the commands that clients use to find topics and their brokers.
 
 pub(crate) mod lookup;
 pub(crate) mod topic_watchers;

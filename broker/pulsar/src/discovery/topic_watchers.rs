@@ -1,4 +1,5 @@
-//! Watchers of a namespace's topics (PIP-145): a client with a pattern hears of new topics without asking again and again.
+//! Implements topic list watchers (PIP-145), which notify a client of new and deleted topics that match a
+//! pattern, so that it need not poll.
 
 use magnetar_broker_core::namespace::{TopicFeed, TopicWatch, topic_list};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -8,14 +9,15 @@ use crate::connection::context::{Context, Room};
 use crate::outbound::frames::encoded;
 use crate::wire::refusal::Refusal;
 
-/// Watchers of one connection. A client has one for each pattern it consumes; a compiled pattern may take a megabyte.
+/// Maximum number of watchers per connection. A client has one per pattern subscription, and a compiled
+/// pattern may take a megabyte.
 pub(crate) const WATCHERS_MAX: usize = 100;
 
 impl Context {
     pub(crate) fn on_watch_topic_list(&self, room: Room, command: api::CommandWatchTopicList) {
         let Some(stop) = self.watchers.begin(command.watcher_id) else {
-            let advice = "close some, or list the topics instead";
-            let message = format!("{WATCHERS_MAX} topic list watchers are open on this connection; {advice}");
+            let advice = "close some of them, or list the topics instead";
+            let message = format!("this connection has reached its limit of {WATCHERS_MAX} topic list watchers; {advice}");
             return self.refuse(command.request_id, Refusal::not_allowed(message));
         };
         let context = self.clone();
@@ -23,14 +25,14 @@ impl Context {
             tokio::select! {
                 biased;
                 () = stop.given() => {
-                    context.refuse(command.request_id, Refusal::not_ready("the watcher was closed or opened again"));
+                    context.refuse(command.request_id, Refusal::not_ready("the topic list watcher was closed, or replaced by a request with the same id"));
                 }
                 started = context.start_watching(&command) => match started {
                     Ok((watch, feed)) => drop(tokio::spawn(async move {
                         tokio::select! {
                             biased;
                             () = stop.given() => {}
-                            () = context.tell(command.watcher_id, watch, feed) => {}
+                            () = context.send_topic_updates(command.watcher_id, watch, feed) => {}
                         }
                     })),
                     Err(refusal) => {
@@ -42,27 +44,28 @@ impl Context {
         });
     }
 
-    /// Answers with what is there.
+    /// Starts a watcher, and sends the topics that currently match its pattern.
     async fn start_watching(
         &self,
         command: &api::CommandWatchTopicList,
     ) -> Result<(TopicWatch, TopicFeed), Refusal> {
         let namespace: NamespaceName = command.namespace.parse()?;
         let pattern = topic_list::compile(&command.topics_pattern).ok_or_else(|| {
-            Refusal::not_allowed("the pattern is too long or not understood here; list the topics instead")
+            Refusal::not_allowed("the topic pattern is too long or uses unsupported syntax; list the topics instead")
         })?;
         let mut feed = self.service.feeds.follow(&namespace).await?;
         let watch = TopicWatch::new(pattern, &feed.topics());
-        // Made in the tenant's turn like every list, but of the feed's: changes are told from that one on.
+        // The response is encoded under the tenant's limit on listings, but from the feed's snapshot, because
+        // later updates are relative to that snapshot.
         let (first, command) = (watch.clone(), command.clone());
         let frame =
-            self.service.list_topics(&namespace, move |_| first_answer(&command, &first.known())).await?;
+            self.service.list_topics(&namespace, move |_| first_response(&command, &first.known())).await?;
         self.outbound.send_encoded(frame);
         Ok((watch, feed))
     }
 
-    /// Until the store has gone.
-    async fn tell(&self, watcher_id: u64, mut watch: TopicWatch, mut feed: TopicFeed) {
+    /// Sends an update for each change to the matching topics, until the metadata store's feed ends.
+    async fn send_topic_updates(&self, watcher_id: u64, mut watch: TopicWatch, mut feed: TopicFeed) {
         while feed.changed().await {
             if let Some(change) = watch.on_listed(&feed.topics()) {
                 self.send(api::CommandWatchTopicUpdate {
@@ -81,7 +84,7 @@ impl Context {
     }
 }
 
-fn first_answer(command: &api::CommandWatchTopicList, known: &[TopicName]) -> Vec<u8> {
+fn first_response(command: &api::CommandWatchTopicList, known: &[TopicName]) -> Vec<u8> {
     let topics_hash = topic_list::hash(known);
     let known_already = command.topics_hash.as_deref() == Some(topics_hash.as_str());
     encoded(api::CommandWatchTopicListSuccess {

@@ -1,4 +1,5 @@
-//! SUBSCRIBE, CLOSE_CONSUMER, and the commands that consumers send without expecting an answer: FLOW, ACK, REDELIVER.
+//! Handles SUBSCRIBE and CLOSE_CONSUMER, and the consumer commands that usually have no response: FLOW, ACK
+//! and REDELIVER.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ impl Context {
         ConsumerKey { connection: self.outbound.id(), consumer_id }
     }
 
-    /// `entered` is set as soon as the topic may know the consumer.
+    /// Adds a consumer to its topic. Sets `entered` as soon as the topic may have registered the consumer, so
+    /// that the caller can undo a cancelled request.
     pub(crate) async fn enter_consumer(
         &self,
         entered: &mut Option<Handle>,
@@ -31,7 +33,7 @@ impl Context {
         if command.subscription.is_empty() {
             return Err(Refusal::new(
                 ServerError::MetadataError,
-                "the subscription has no name; give it one",
+                "the subscription name must not be empty",
             ));
         }
         let topics = &self.service.topics;
@@ -39,7 +41,7 @@ impl Context {
         let create_missing = self.service.may_create_subscription(&name).await?;
         self.register_consumer_schema(&name, command.schema.as_ref()).await?;
         if create_missing && command.durable() {
-            self.subscribe_to_whole(&name, &topic, &command).await?;
+            self.subscribe_to_all_segments(&name, &topic, &command).await?;
         }
         self.service.count_outside_consumers(&name, &topic).await;
         *entered = Some(topic.clone());
@@ -58,7 +60,8 @@ impl Context {
         }
     }
 
-    /// SUCCESS, unless the client wants the consumer no more.
+    /// Returns the callback that sends SUCCESS once the topic accepts the consumer, unless the client has
+    /// closed the consumer meanwhile.
     fn welcome_consumer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<()> {
         let context = self.clone();
         Welcome::new(move |()| {
@@ -68,7 +71,8 @@ impl Context {
         })
     }
 
-    /// A consumer must be able to read what is there; one that comes to a topic without schema brings its own.
+    /// Checks that the consumer's schema can read the topic's data. If the topic has no schema, registers the
+    /// consumer's schema.
     async fn register_consumer_schema(
         &self,
         topic: &TopicName,
@@ -116,16 +120,17 @@ impl Context {
         };
         let context = self.clone();
         self.spawn(room, async move {
-            turn.come().await;
+            turn.wait().await;
             if let Some(topic) = topic {
-                // Fails only if the topic is gone, and the consumer with it.
+                // This fails only if the topic has closed, which also removes the consumer.
                 let _ = topic.close_consumer(context.consumer_key(command.consumer_id)).await;
             }
             context.succeed(command.request_id);
         });
     }
 
-    /// The topic that a command without an answer went to, if the consumer is known.
+    /// Passes a FLOW command's permits to the consumer's topic. Returns that topic, or `None` if the consumer
+    /// is unknown.
     pub(crate) fn on_flow(&self, command: api::CommandFlow) -> Option<Handle> {
         let topic = self.consumed_topic(command.consumer_id)?;
         topic.flow(self.consumer_key(command.consumer_id), command.message_permits);
@@ -141,9 +146,9 @@ impl Context {
             topic.ack(key, acks(&command), waiter);
             return Some(topic);
         } else {
-            Refusal::new(ServerError::ConsumerNotFound, "consumer not found; it was closed before")
+            Refusal::new(ServerError::ConsumerNotFound, "consumer not found; it may have been closed")
         };
-        // Clients tell an error by the message as much as by the code.
+        // Clients detect an error by the message as well as by the code, so both are set.
         if command.request_id.is_some() {
             self.send(api::CommandAckResponse {
                 consumer_id: command.consumer_id,
@@ -162,7 +167,8 @@ impl Context {
         command: api::CommandRedeliverUnacknowledgedMessages,
     ) -> Option<Handle> {
         let topic = self.consumed_topic(command.consumer_id)?;
-        // No ids means all of them: a command with ids of which none is one must not turn into that.
+        // An empty list means all messages, so a command whose ids are all invalid must be dropped instead of
+        // becoming an empty list.
         let ids: Vec<Position> = command.message_ids.iter().filter_map(position).collect();
         if ids.is_empty() && !command.message_ids.is_empty() {
             return None;
@@ -180,7 +186,7 @@ impl Context {
 }
 
 fn key_shared(meta: &api::KeySharedMeta) -> KeySharedPolicy {
-    // A negative bound is no hash; the topic refuses what does not lie in its range.
+    // A negative bound is not a valid hash. It becomes `u32::MAX`, which the topic rejects as out of range.
     let bound = |value: i32| u32::try_from(value).unwrap_or(u32::MAX);
     KeySharedPolicy {
         routing: match meta.key_shared_mode() {

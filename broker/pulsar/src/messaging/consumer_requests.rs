@@ -1,4 +1,5 @@
-//! Requests about an existing consumer: UNSUBSCRIBE, SEEK, GET_LAST_MESSAGE_ID, CONSUMER_STATS.
+//! Handles the requests that refer to an existing consumer: UNSUBSCRIBE, SEEK, GET_LAST_MESSAGE_ID and
+//! CONSUMER_STATS.
 
 use std::future::Future;
 
@@ -12,7 +13,7 @@ use crate::connection::context::{Context, Room};
 use crate::wire::refusal::Refusal;
 use crate::wire::values::start;
 
-/// An id that stands for 'nothing' on the wire: -1 in both parts.
+/// The wire value (-1) of a missing ledger id or entry id.
 const NO_ID: u64 = u64::MAX;
 
 impl Context {
@@ -49,7 +50,7 @@ impl Context {
             (None, None) => {
                 let refusal = Refusal::new(
                     ServerError::MetadataError,
-                    "SEEK needs a message id or a publish time to go to",
+                    "SEEK requires a message id or a publish time",
                 );
                 return self.refuse(command.request_id, refusal);
             }
@@ -97,7 +98,8 @@ impl Context {
         );
     }
 
-    /// Asks the consumer's topic in the consumer's turn, and hands the outcome to `answer`.
+    /// Runs `ask` on the consumer's topic after the consumer's earlier requests have completed, and passes
+    /// the result to `respond`.
     fn on_consumer_request<T, F>(
         &self,
         room: Room,
@@ -113,7 +115,7 @@ impl Context {
         };
         let key = self.consumer_key(consumer_id);
         self.spawn(room, async move {
-            turn.come().await;
+            turn.wait().await;
             answer(ask(topic, key).await.map_err(Refusal::from));
         });
     }

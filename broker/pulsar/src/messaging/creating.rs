@@ -1,4 +1,4 @@
-//! PRODUCER and SUBSCRIBE: how a connection comes to have something in a topic, unless its client closes it meanwhile.
+//! Creates producers and consumers for PRODUCER and SUBSCRIBE, and undoes a creation that the client cancels.
 
 use magnetar_broker_topic::Handle;
 use magnetar_proto::pulsar::api;
@@ -7,7 +7,7 @@ use super::sessions::{CannotCreate, Creation, Kind, Pending};
 use crate::connection::context::{Context, Room};
 use crate::wire::refusal::Refusal;
 
-/// What the client wants to have.
+/// A request to create a producer or a consumer.
 pub(crate) enum Wanted {
     Producer(Box<api::CommandProducer>),
     Consumer(Box<api::CommandSubscribe>),
@@ -38,7 +38,7 @@ impl Context {
         };
         let context = self.clone();
         self.spawn(room, async move {
-            // Success is answered by the topic.
+            // On success, the topic sends the response.
             if let Err(refusal) = context.create(creation, wanted).await {
                 context.refuse(request_id, refusal);
             }
@@ -47,13 +47,13 @@ impl Context {
 
     async fn create(&self, mut creation: Creation, wanted: Wanted) -> Result<(), Refusal> {
         let (cancelled, id) = (creation.cancelled(), wanted.id());
-        // Set as soon as the topic may know of it.
+        // This is set as soon as the topic may have registered the producer or consumer.
         let mut entered = None;
         let outcome = tokio::select! {
             biased;
             () = cancelled.given() => Err(cancelled_by_client()),
             outcome = async {
-                creation.turn.come().await;
+                creation.turn.wait().await;
                 self.enter(&mut entered, &creation.id(), wanted).await
             } => outcome,
         };
@@ -61,8 +61,8 @@ impl Context {
             Ok(()) if cancelled.is_given() => Err(cancelled_by_client()),
             outcome => outcome,
         };
-        for topic in creation.leftovers(entered.as_ref(), outcome.is_ok()) {
-            // Fails only if the topic is gone, and what was in it.
+        for topic in creation.topics_to_leave(entered.as_ref(), outcome.is_ok()) {
+            // This fails only if the topic has closed, which also removes its producers and consumers.
             let _ = match id {
                 (Kind::Producer, id) => topic.close_producer(self.producer_key(id)).await,
                 (Kind::Consumer, id) => topic.close_consumer(self.consumer_key(id)).await,
@@ -85,7 +85,8 @@ impl Context {
 fn cannot_create(reason: CannotCreate) -> Refusal {
     match reason {
         CannotCreate::Pending => {
-            Refusal::not_ready("this id is still being created; wait for the first answer")
+            Refusal::not_ready("a producer or consumer with this id is still being created; wait for the response to the \
+                 first request")
         }
         CannotCreate::TooMany => {
             Refusal::not_allowed("this connection has too many producers and consumers; use more connections")
@@ -94,5 +95,5 @@ fn cannot_create(reason: CannotCreate) -> Refusal {
 }
 
 fn cancelled_by_client() -> Refusal {
-    Refusal::not_ready("closed by the client while it was being created")
+    Refusal::not_ready("the client closed the producer or consumer while it was being created")
 }

@@ -1,4 +1,4 @@
-//! The commands of producers and consumers.
+//! Handles the commands of producers and consumers.
 
 pub(crate) mod consumer;
 pub(crate) mod consumer_requests;

@@ -1,4 +1,4 @@
-//! PRODUCER, SEND and CLOSE_PRODUCER.
+//! Handles the commands PRODUCER, SEND and CLOSE_PRODUCER.
 
 use bytes::Bytes;
 use magnetar_broker_core::client::{Admitted, ClientError};
@@ -15,14 +15,15 @@ use super::sessions::{Found, Kind, Pending};
 use crate::connection::context::{Context, Room, properties};
 use crate::wire::refusal::Refusal;
 
-/// The client broke the protocol: the connection must end. The reason is for the log.
+/// A protocol violation by the client, after which the connection must be closed.
 pub(crate) type Violation = String;
 
-/// What to do with a SEND.
+/// The action to take for a validated SEND.
 pub(crate) enum Send {
-    /// Publish it once there is room for its bytes.
+    /// Publishes the message to this topic once the publish budget has capacity for it.
     To(Handle),
-    /// It was answered.
+    /// The SEND needs no further action: it was rejected with SEND_ERROR, or dropped because its producer is
+    /// closed.
     Done,
 }
 
@@ -31,7 +32,8 @@ impl Context {
         ProducerKey { connection: self.outbound.id(), producer_id }
     }
 
-    /// `entered` is set as soon as the topic may know the producer.
+    /// Adds a producer to its topic. Sets `entered` as soon as the topic may have registered the producer, so
+    /// that the caller can undo a cancelled request.
     pub(crate) async fn enter_producer(
         &self,
         entered: &mut Option<Handle>,
@@ -46,7 +48,7 @@ impl Context {
         let admitted = self.service.admit_producer(&name, command.schema.as_ref(), subscription).await;
         let Admitted { topic, schema_version } = match admitted {
             Ok(admitted) => admitted,
-            Err(ClientError::Load(error)) => return Err(self.unpublishable(&name, error).await),
+            Err(ClientError::Load(error)) => return Err(self.producer_load_error(&name, error).await),
             Err(error) => return Err(error.into()),
         };
         let schema_version = schema_version.map(version_bytes).unwrap_or_default();
@@ -66,7 +68,8 @@ impl Context {
         }
     }
 
-    /// PRODUCER_SUCCESS, unless the client wants the producer no more.
+    /// Returns the callback that sends PRODUCER_SUCCESS once the topic accepts the producer, unless the
+    /// client has closed the producer meanwhile.
     fn welcome_producer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<ProducerReady> {
         let context = self.clone();
         Welcome::new(move |ready: &ProducerReady| {
@@ -98,14 +101,15 @@ impl Context {
         }
     }
 
-    /// Checks a SEND. Answers it with SEND_ERROR itself where only this message is wrong.
+    /// Validates a SEND. If only this message is invalid, sends SEND_ERROR and keeps the connection open.
     pub(crate) fn check_send(&self, send: &api::CommandSend, message: &Bytes) -> Result<Send, Violation> {
         let topic = match self.sessions.find(Kind::Producer, send.producer_id) {
             Found::Ready(topic) => topic,
             Found::Creating => {
                 return Err(format!("SEND before producer {} was answered", send.producer_id));
             }
-            // In Java's client a send can race the close, which then fails it. Without the connection others would send twice.
+            // In the Java client a send can race with the close, and the client then fails that send itself.
+            // Closing the connection would make its other producers send duplicates.
             Found::Closed => return Ok(Send::Done),
             Found::Unknown => return Err(format!("SEND for unknown producer {}", send.producer_id)),
         };
@@ -116,7 +120,7 @@ impl Context {
                 topic = topic.name(),
                 producer_id = send.producer_id,
                 sequence_id = send.sequence_id,
-                "message refused: {mismatch}"
+                "rejected a message with a wrong checksum: {mismatch}"
             );
             Refusal::new(ServerError::ChecksumError, mismatch.to_string())
         } else if send.txnid_most_bits.is_some() && send.txnid_least_bits.is_some() {
@@ -134,12 +138,12 @@ impl Context {
         Ok(Send::Done)
     }
 
-    /// Publishes a checked SEND.
+    /// Publishes a SEND that [`Self::check_send`] has accepted.
     pub(crate) fn publish(&self, topic: &Handle, send: &api::CommandSend, message: Bytes, ticket: Ticket) {
         topic.publish(Publish {
             key: self.producer_key(send.producer_id),
             sequence_id: send.sequence_id,
-            // A smaller one is no highest: some clients always fill the field.
+            // A value below `sequence_id` is ignored, because some clients always fill in this field.
             highest_sequence_id: send.highest_sequence_id.filter(|highest| *highest >= send.sequence_id),
             is_chunk: send.is_chunk(),
             format: Format::Pulsar,
@@ -154,9 +158,9 @@ impl Context {
         };
         let context = self.clone();
         self.spawn(room, async move {
-            turn.come().await;
+            turn.wait().await;
             if let Some(topic) = topic {
-                // Fails only if the topic is gone, and the producer with it.
+                // This fails only if the topic has closed, which also removes the producer.
                 let _ = topic.close_producer(context.producer_key(command.producer_id)).await;
             }
             context.succeed(command.request_id);

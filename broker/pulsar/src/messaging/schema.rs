@@ -1,4 +1,4 @@
-//! GET_SCHEMA and GET_OR_CREATE_SCHEMA.
+//! Handles the commands GET_SCHEMA and GET_OR_CREATE_SCHEMA.
 
 use bytes::Bytes;
 use magnetar_broker_core::namespace::version_bytes;
@@ -40,7 +40,7 @@ impl Context {
             }
         };
         let (version, record) = found.ok_or_else(|| {
-            Refusal::new(ServerError::TopicNotFound, format!("topic {topic} has no such schema"))
+            Refusal::new(ServerError::TopicNotFound, format!("topic {topic} has no schema, or not the requested version"))
         })?;
         Ok((version, record.schema))
     }
@@ -78,7 +78,7 @@ fn parse_version(bytes: &Bytes) -> Result<u64, Refusal> {
     let version = <[u8; 8]>::try_from(bytes.as_ref()).map_err(|_| {
         Refusal::new(
             ServerError::IncompatibleSchema,
-            "a schema version has 8 bytes; ask for the latest without one",
+            "a schema version must be 8 bytes long; omit the version to get the latest schema",
         )
     })?;
     Ok(u64::from_be_bytes(version))

@@ -1,9 +1,9 @@
-//! The producers and consumers of one connection, and the order of what is done with each.
+//! Tracks the producers and consumers of one connection, and orders the requests for each.
 //!
-//! Creating, closing and the other requests for one id are done one after the other, in the order of their arrival:
-//! each takes a [`Turn`] when its command is read, and its task waits for the turn before. A session keeps its topic
-//! also after the topic closed it of its own accord: that is how messages still on their way to a closed producer are
-//! told apart from messages of a producer that never was.
+//! Creation, closing and the other requests for one id run one at a time, in arrival order: each takes a
+//! [`Turn`] when its command is read, and its task waits for the previous turn to end. A session keeps its
+//! topic even after the topic has closed the producer or consumer. This distinguishes messages still in
+//! flight to a closed producer from messages for a producer that never existed.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use magnetar_common::shutdown::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-/// Producers plus consumers of one connection, pending ones included. A client has a few for each topic it uses.
+/// Maximum number of producers plus consumers per connection, including pending ones. A client has a few for
+/// each topic that it uses.
 const SESSIONS_MAX: usize = 100_000;
 
-/// How many of the ids that its client closed a connection remembers.
+/// Number of recently closed producer and consumer ids that a connection remembers.
 const CLOSED_MAX: usize = 256;
 
-/// Two spaces of ids: producer 0 and consumer 0 may coexist.
+/// The kind of a session. Each kind has its own ids, so producer 0 and consumer 0 may coexist.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Kind {
     Producer,
@@ -36,43 +37,43 @@ pub(crate) struct Sessions {
 
 #[derive(Default)]
 struct Table {
-    /// The connection is gone: nothing is created any more.
+    /// Whether the connection has closed. New creations are then cancelled immediately.
     ended: bool,
     sessions: HashMap<Key, Session>,
-    /// What was ready when the client closed it, oldest first.
+    /// The ids that were open when the client closed them, oldest first.
     closed: VecDeque<Key>,
 }
 
 #[derive(Default)]
 struct Session {
     topic: Option<Handle>,
-    /// What it was let into its topic with.
+    /// The authorization with which the producer or consumer was created.
     permit: Permit,
-    /// Given when the creation under way is no longer wanted.
+    /// The signal that cancels the creation in progress, if there is one.
     creating: Option<Signal>,
-    /// Ends when the last turn that was taken ends.
+    /// A channel that closes when the most recently taken turn ends.
     last_turn: Option<oneshot::Receiver<()>>,
-    /// Turns taken and not ended.
+    /// Number of turns that have been taken and have not ended.
     turns: usize,
 }
 
-/// What an id stands for now.
+/// The current state of a producer or consumer id.
 pub(crate) enum Found {
     Ready(Handle),
     Creating,
-    /// By the client, not long ago.
+    /// The client closed the id recently.
     Closed,
     Unknown,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CannotCreate {
-    /// The same id is being created already.
+    /// A creation with the same id is already in progress.
     Pending,
     TooMany,
 }
 
-/// A place in the queue of one id; given up when dropped.
+/// A position in the request queue of one producer or consumer id. Dropping it lets the next request run.
 pub(crate) struct Turn {
     sessions: Arc<Sessions>,
     key: Key,
@@ -80,15 +81,15 @@ pub(crate) struct Turn {
     _done: oneshot::Sender<()>,
 }
 
-/// A creation under way.
+/// The creation of a producer or consumer that is in progress.
 pub(crate) struct Creation {
     pub(crate) turn: Turn,
-    /// The topic that knew the id before.
+    /// The topic that the id was attached to before this creation.
     previous: Option<Handle>,
     id: Pending,
 }
 
-/// An id that is being created.
+/// A producer or consumer id that is being created, with its cancellation signal.
 #[derive(Clone)]
 pub(crate) struct Pending {
     key: Key,
@@ -96,7 +97,8 @@ pub(crate) struct Pending {
 }
 
 impl Sessions {
-    /// Takes the turn of a PRODUCER or SUBSCRIBE. An id that exists may be created again: its topic decides.
+    /// Starts a PRODUCER or SUBSCRIBE request and takes its turn. An existing id may be created again; the
+    /// topic decides whether to accept that.
     pub(crate) fn begin_creation(self: &Arc<Self>, kind: Kind, id: u64) -> Result<Creation, CannotCreate> {
         let mut table = self.table();
         let key = (kind, id);
@@ -118,7 +120,8 @@ impl Sessions {
         Ok(Creation { turn, previous, id: Pending { key, cancelled } })
     }
 
-    /// The creation succeeded. False: it is not wanted any more, and must be undone.
+    /// Records that a creation succeeded. Returns false if the creation was cancelled, in which case the
+    /// caller must undo it.
     pub(crate) fn created(&self, id: &Pending, topic: Handle, permit: Permit) -> bool {
         let mut table = self.table();
         let wanted = !id.cancelled.is_given();
@@ -132,7 +135,7 @@ impl Sessions {
         wanted
     }
 
-    /// The creation failed, or is undone; what was known of the id before is void too.
+    /// Records that a creation failed or is being undone. Also detaches the id from its previous topic.
     pub(crate) fn not_created(&self, creation: &Creation) {
         let mut table = self.table();
         if let Some(session) = table.sessions.get_mut(&creation.id.key)
@@ -143,7 +146,8 @@ impl Sessions {
         }
     }
 
-    /// Takes the turn of a CLOSE: cancels a pending creation, and forgets the topic at once.
+    /// Starts a close request and takes its turn. Cancels a pending creation, and detaches the id from its
+    /// topic immediately.
     pub(crate) fn begin_close(self: &Arc<Self>, kind: Kind, id: u64) -> Option<(Turn, Option<Handle>)> {
         let mut table = self.table();
         let session = table.sessions.get_mut(&(kind, id))?;
@@ -160,7 +164,7 @@ impl Sessions {
         Some((turn, topic))
     }
 
-    /// Takes the turn of any other request for an id that is ready.
+    /// Takes a turn for any other request. Returns `None` unless the id is attached to a topic.
     pub(crate) fn begin_request(self: &Arc<Self>, kind: Kind, id: u64) -> Option<(Turn, Handle)> {
         let mut table = self.table();
         let session = table.sessions.get_mut(&(kind, id))?;
@@ -182,19 +186,20 @@ impl Sessions {
         self.table().sessions.get(&(kind, id)).map(|session| session.permit.clone()).unwrap_or_default()
     }
 
-    /// Forgets a session whose subscription was deleted.
+    /// Detaches a consumer from its topic after its subscription was deleted.
     pub(crate) fn forget(&self, kind: Kind, id: u64) {
         if let Some(session) = self.table().sessions.get_mut(&(kind, id)) {
             session.topic = None;
         }
     }
 
-    /// The topics that this connection's consumers consume from, each once.
+    /// Returns the distinct topics that this connection's consumers consume from.
     pub(crate) fn consumed_topics(&self) -> Vec<Handle> {
         self.table().topics(|kind| kind == Kind::Consumer)
     }
 
-    /// The connection is gone. Cancels what is pending; gives the topics that must be told, each once.
+    /// Ends all sessions because the connection has closed. Cancels pending creations, and returns the
+    /// distinct topics that must be notified.
     pub(crate) fn end(&self) -> Vec<Handle> {
         let mut table = self.table();
         table.ended = true;
@@ -246,10 +251,10 @@ impl Session {
 }
 
 impl Turn {
-    /// Resolves when all turns taken before have ended.
-    pub(crate) async fn come(&mut self) {
+    /// Waits until all earlier turns have ended.
+    pub(crate) async fn wait(&mut self) {
         if let Some(previous) = &mut self.previous {
-            // The sender sends nothing: it is dropped.
+            // The previous turn ends by dropping its sender, so the error is expected.
             let _ = previous.await;
         }
         self.previous = None;
@@ -263,7 +268,8 @@ impl Drop for Turn {
 }
 
 impl Creation {
-    /// Given when the client closed the id, or is gone, before it was [`created`](Sessions::created), and never later.
+    /// Returns the signal that fires if the client closes the id or disconnects before the id is
+    /// [`created`](Sessions::created). It never fires later.
     pub(crate) fn cancelled(&self) -> Signal {
         self.id.cancelled.clone()
     }
@@ -272,14 +278,15 @@ impl Creation {
         self.id.clone()
     }
 
-    /// Where the id must be taken away: at the topic that it may have entered in vain, and at the one it left.
-    pub(crate) fn leftovers(&self, entered: Option<&Handle>, succeeded: bool) -> Vec<Handle> {
+    /// Returns the topics from which the id must be removed: its previous topic if that is a different one,
+    /// and the new topic if the creation failed.
+    pub(crate) fn topics_to_leave(&self, entered: Option<&Handle>, succeeded: bool) -> Vec<Handle> {
         let left = self
             .previous
             .as_ref()
             .filter(|previous| !entered.is_some_and(|topic| topic.same_topic(previous)));
-        let in_vain = entered.filter(|_| !succeeded);
-        left.into_iter().chain(in_vain).cloned().collect()
+        let failed = entered.filter(|_| !succeeded);
+        left.into_iter().chain(failed).cloned().collect()
     }
 }
 
@@ -291,10 +298,10 @@ mod tests {
         Arc::default()
     }
 
-    async fn has_come(turn: &mut Turn) -> bool {
+    async fn is_ready(turn: &mut Turn) -> bool {
         tokio::select! {
             biased;
-            () = turn.come() => true,
+            () = turn.wait() => true,
             () = std::future::ready(()) => false,
         }
     }
@@ -303,12 +310,12 @@ mod tests {
     async fn requests_for_one_id_take_turns() {
         let sessions = sessions();
         let mut creation = sessions.begin_creation(Kind::Producer, 0).expect("a new id");
-        assert!(has_come(&mut creation.turn).await);
+        assert!(is_ready(&mut creation.turn).await);
         let (mut close, topic) = sessions.begin_close(Kind::Producer, 0).expect("pending");
         assert!(topic.is_none() && creation.cancelled().is_given());
-        assert!(!has_come(&mut close).await);
+        assert!(!is_ready(&mut close).await);
         drop(creation);
-        assert!(has_come(&mut close).await);
+        assert!(is_ready(&mut close).await);
         drop(close);
         assert!(sessions.table().sessions.is_empty());
     }

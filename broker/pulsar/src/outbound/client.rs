@@ -1,4 +1,4 @@
-//! How topics speak to one connection: their values as Pulsar's commands.
+//! Translates the messages and notifications that topics send to a client into Pulsar commands.
 
 use std::any::TypeId;
 use std::ops::Range;
@@ -16,11 +16,11 @@ use super::{Connection, Queued};
 use crate::messaging::producer::success;
 use crate::wire::values::message_id;
 
-/// Commands that the broker sends of its own accord carry it in place of a request id.
+/// The request id of commands that the broker sends on its own initiative.
 const NO_REQUEST: u64 = u64::MAX;
 
-/// Older clients do not know ACTIVE_CONSUMER_CHANGE.
-const KNOWS_ACTIVE_CONSUMER: i32 = 12;
+/// The first protocol version that supports ACTIVE_CONSUMER_CHANGE.
+const ACTIVE_CONSUMER_CHANGE_VERSION: i32 = 12;
 
 impl Client for Connection {
     fn connection(&self) -> ConnectionId {
@@ -41,7 +41,7 @@ impl Client for Connection {
                 producer_id: receipt.producer_id,
                 sequence_id: receipt.sequence_id,
                 message_id: Some(
-                    receipt.position.map_or_else(nowhere, |position| message_id(position, None)),
+                    receipt.position.map_or_else(duplicate_message_id, |position| message_id(position, None)),
                 ),
                 highest_sequence_id: receipt.highest_sequence_id,
             }
@@ -110,7 +110,7 @@ impl Client for Connection {
     }
 
     fn set_active(&self, consumer_id: u64, is_active: bool) {
-        if self.client().protocol >= KNOWS_ACTIVE_CONSUMER {
+        if self.client().protocol >= ACTIVE_CONSUMER_CHANGE_VERSION {
             self.send(api::CommandActiveConsumerChange { consumer_id, is_active: Some(is_active) }.into());
         }
     }
@@ -121,10 +121,10 @@ impl Client for Connection {
         }
     }
 
-    /// Libraries that know PIP-307 go straight to the next broker. One that does not listen to CLOSE_PRODUCER loses its
-    /// connection.
+    /// Sends CLOSE_PRODUCER or CLOSE_CONSUMER. Clients that support PIP-307 reconnect directly to the `next`
+    /// broker. A client that ignores CLOSE_PRODUCER is disconnected instead.
     fn detach(&self, attached: Attached, next: Option<&str>) {
-        // The address is one without TLS: other clients look the topic up.
+        // `next` is a plaintext address, so TLS clients do not get it and look the topic up instead.
         let assigned_broker_service_url = next.filter(|_| !self.client().is_encrypted).map(str::to_owned);
         self.send(match attached {
             Attached::Producer(_) if self.client().ignores_close_producer() => return self.close(),
@@ -146,14 +146,14 @@ impl Client for Connection {
     }
 }
 
-/// MESSAGE frames, written as they are to each connection whose consumer has the same number.
+/// Encodes a run of entries as MESSAGE frames once, for all connections whose consumers have the same id.
 impl TakesRuns for Connection {
     fn form(&self) -> TypeId {
         TypeId::of::<Frames>()
     }
 
     fn encode(&self, entries: &[&Entry], to: &Addressee) -> Encoded {
-        let mut frames = Frames::with_room(entries.iter().map(|entry| entry.bytes.len()));
+        let mut frames = Frames::with_capacity(entries.iter().map(|entry| entry.bytes.len()));
         for entry in entries {
             let command = api::CommandMessage {
                 consumer_id: to.consumer_id,
@@ -168,13 +168,13 @@ impl TakesRuns for Connection {
     }
 
     fn deliver_run(&self, encoded: &Encoded, entries: Range<usize>) {
-        let frames = Arc::clone(&encoded.form).downcast::<Frames>().expect("topics keep the forms apart");
+        let frames = Arc::clone(&encoded.form).downcast::<Frames>().expect("a topic passes a run only to clients with the same encoded form");
         self.push(Queued::Part(Part::new(&frames, entries)));
     }
 }
 
-/// The id in the receipt of a message that was there before: −1, −1.
-fn nowhere() -> api::MessageIdData {
+/// Returns the message id (-1, -1) that the receipt of a duplicate message carries.
+fn duplicate_message_id() -> api::MessageIdData {
     api::MessageIdData { ledger_id: u64::MAX, entry_id: u64::MAX, ..Default::default() }
 }
 
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_library_that_does_not_listen_to_close_producer_loses_its_connection() {
+    async fn a_client_that_ignores_close_producer_is_disconnected() {
         let (java, rust) = (of("Pulsar-Java-v4.0.0"), of("pulsar-rs-v6.3.0"));
         for outbound in [&java, &rust] {
             outbound.detach(Attached::Producer(3), Some("pulsar://other:6650"));
@@ -225,9 +225,10 @@ mod tests {
         assert_eq!(rust.queued_bytes(), 0);
     }
 
-    /// The C++ core, which Python's client is made of, drops the connection on this command.
+    /// The C++ core, on which the Python client is built, closes the connection when it receives this
+    /// command.
     #[tokio::test]
-    async fn the_end_of_a_topic_is_told_to_clients_that_know_the_command() {
+    async fn the_end_of_a_topic_is_sent_only_to_clients_that_support_the_command() {
         let (java, python) = (of("Pulsar-Java-v4.0.0"), of("Pulsar-CPP-v3.7.0"));
         for outbound in [&java, &python] {
             outbound.reached_end(5);

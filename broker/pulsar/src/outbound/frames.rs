@@ -1,6 +1,7 @@
-//! Payload frames that are encoded once and go out to any number of connections.
+//! Holds payload frames that are encoded once and written to any number of connections.
 //!
-//! A topic makes them, connections' writers write them. They must never know what the frames say.
+//! A topic builds the frames, and the connections' writer tasks write them. This module must never depend on
+//! the frames' contents.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -9,45 +10,47 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::pulsar::{Command, frame};
 
-/// A payload of up to so many bytes is copied behind its header. A slice of its own costs more than such a copy: in memory
-/// twice the size of two slices and a reference count, in the kernel a step of its own for each of header and payload, and
-/// both for every connection that gets it, while the copy is made once.
+/// Maximum size of a payload that is copied after its header instead of being written as a separate slice. A
+/// separate slice costs more than such a copy: twice the size of two slices plus a reference count in memory,
+/// and a step in the kernel for each of header and payload. Those costs recur for every connection, while the
+/// copy is made once.
 pub(crate) const COPIED_MAX: usize = 2 * 1024;
 
-/// What a header takes: lengths, the command, and in it the ids; mostly much less.
+/// A generous estimate of the size of a frame header: the length fields and the command with its ids.
 pub(crate) const HEADER_BYTES: usize = 64;
 
-/// A simple frame.
+/// Encodes a command as a frame without a payload.
 pub(crate) fn encoded(command: impl Into<Command>) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     frame::encode(command.into(), &mut bytes);
     bytes.into()
 }
 
-/// Frames one after the other. Large payloads stay where they are; everything else is one piece of memory.
+/// A sequence of encoded frames. Large payloads are referenced without a copy; everything else is in one
+/// buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
-    /// Headers, each with its payload behind it where that was copied.
+    /// The frame headers, each followed by its payload if that was copied.
     bytes: BytesMut,
-    /// The payloads that were not, with the place in `bytes` that each belongs to. In order.
+    /// The payloads that were not copied, in order, each with the offset in `bytes` at which it belongs.
     large: Vec<(usize, Bytes)>,
-    /// Where each frame ends.
-    ends: Vec<End>,
+    /// The end position of each frame.
+    ends: Vec<FrameEnd>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct End {
-    /// In `bytes`.
+struct FrameEnd {
+    /// The offset in `bytes` at which the frame ends.
     at: usize,
-    /// In `large`.
+    /// Number of elements of `large` up to the end of the frame.
     large: usize,
-    /// On the wire.
+    /// Number of bytes on the wire up to the end of the frame.
     len: usize,
 }
 
 impl Frames {
-    /// With room for frames of these payloads.
-    pub(crate) fn with_room(payloads: impl Iterator<Item = usize>) -> Frames {
+    /// Creates an empty sequence with capacity for frames with these payload sizes.
+    pub(crate) fn with_capacity(payloads: impl Iterator<Item = usize>) -> Frames {
         let (mut frames, mut bytes) = (0, 0);
         for len in payloads {
             frames += 1;
@@ -66,51 +69,51 @@ impl Frames {
         } else {
             self.bytes.extend_from_slice(payload);
         }
-        self.ends.push(End { at: self.bytes.len(), large: self.large.len(), len });
+        self.ends.push(FrameEnd { at: self.bytes.len(), large: self.large.len(), len });
     }
 
-    /// Bytes on the wire.
+    /// Returns the total size of the frames on the wire.
     pub(crate) fn len(&self) -> usize {
         self.end(self.ends.len()).len
     }
 
-    /// Where the first `n` frames end.
-    fn end(&self, n: usize) -> End {
-        n.checked_sub(1).map_or(End::default(), |last| self.ends[last])
+    /// Returns the position at which the first `n` frames end.
+    fn end(&self, n: usize) -> FrameEnd {
+        n.checked_sub(1).map_or(FrameEnd::default(), |last| self.ends[last])
     }
 }
 
-/// Some neighbours of [`Frames`].
+/// A contiguous range of the frames in a [`Frames`].
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     frames: Arc<Frames>,
-    start: End,
-    end: End,
+    start: FrameEnd,
+    end: FrameEnd,
 }
 
 impl Part {
-    /// One frame that is encoded already.
+    /// Wraps one frame that is already encoded.
     pub(crate) fn of_frame(frame: Bytes) -> Part {
-        let ends = vec![End { at: 0, large: 1, len: frame.len() }];
+        let ends = vec![FrameEnd { at: 0, large: 1, len: frame.len() }];
         Part::new(&Arc::new(Frames { bytes: BytesMut::new(), large: vec![(0, frame)], ends }), 0..1)
     }
 
-    /// The frames of this range, which must be there.
+    /// Returns the frames in `range`. Panics if the range is out of bounds.
     pub(crate) fn new(frames: &Arc<Frames>, range: Range<usize>) -> Part {
         Part { start: frames.end(range.start), end: frames.end(range.end), frames: Arc::clone(frames) }
     }
 
-    /// Bytes on the wire.
+    /// Returns the size of these frames on the wire.
     pub(crate) fn len(&self) -> usize {
         self.end.len - self.start.len
     }
 
-    /// No more slices than this.
+    /// Returns an upper bound on the number of slices that [`Self::slices`] appends.
     pub(crate) fn slices_max(&self) -> usize {
         2 * (self.end.large - self.start.large) + 1
     }
 
-    /// Appends what is to be written.
+    /// Appends the I/O slices that make up these frames.
     pub(crate) fn slices<'a>(&'a self, slices: &mut Vec<IoSlice<'a>>) {
         let mut at = self.start.at;
         for (place, payload) in &self.frames.large[self.start.large..self.end.large] {
@@ -123,7 +126,7 @@ impl Part {
         }
     }
 
-    /// What is written, in one piece.
+    /// Returns the bytes of these frames in one buffer.
     #[cfg(test)]
     pub(crate) fn to_bytes(&self) -> BytesMut {
         let mut slices = Vec::new();
@@ -140,9 +143,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_part_is_what_its_frames_are_one_by_one() {
+    fn any_range_equals_its_frames_encoded_individually() {
         let sizes = [10, COPIED_MAX, COPIED_MAX + 1, 100_000, 0, 1, 5_000];
-        let mut frames = Frames::with_room(sizes.into_iter());
+        let mut frames = Frames::with_capacity(sizes.into_iter());
         let mut alone = Vec::new();
         for (n, size) in sizes.into_iter().enumerate() {
             let payload = Bytes::from(vec![n as u8; size]);

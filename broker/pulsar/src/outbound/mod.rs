@@ -1,8 +1,9 @@
-//! The way out of the broker to one client: a byte-accounted queue that one writer task drains.
+//! Implements the send queue to one client, which counts its bytes and is drained by one writer task.
 //!
-//! Any holder of an [`Outbound`] may send at any time without waiting; order of sending is order on the wire. Topics hold
-//! messages back ([`Connection::is_writable`]); answers, receipts and errors always pass. What
-//! bounds the queue is the hard cap: a peer that lets it grow past that does not read, and is disconnected.
+//! Any holder of an [`Outbound`] may send at any time without waiting, and frames are written in the order in
+//! which they were sent. Topics stop dispatching messages when the queue is full
+//! ([`Connection::is_writable`]); responses, receipts and errors are always queued. The hard cap bounds the
+//! queue: a client that lets the queue grow beyond it is not reading, and is disconnected.
 
 pub(crate) mod client;
 pub(crate) mod frames;
@@ -23,90 +24,100 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::outbound::frames::Part;
-use crate::outbound::slow_clients::{CROWDED_BYTES, SlowClients};
+use crate::outbound::slow_clients::{REDUCED_HIGH_WATER_BYTES, SlowClients};
 
-/// Above this many queued bytes no more messages should be dispatched to the connection: enough to keep a fast
-/// network busy between two turns of a dispatcher, little enough to hold for each of thousands of connections.
+/// Queue size above which no more messages should be dispatched to the connection. It is large enough to keep
+/// a fast network busy between two dispatcher runs, and small enough to afford for each of thousands of
+/// connections.
 pub const HIGH_WATER_BYTES: usize = 1024 * 1024;
 
-/// Dispatch goes on when the queue has fallen below this: half, so that the two do not alternate on every write.
+/// Queue size below which dispatch resumes. It is half the high-water mark, so that dispatch does not stop
+/// and resume on every write.
 pub const LOW_WATER_BYTES: usize = HIGH_WATER_BYTES / 2;
 
-/// A queue beyond this means that the peer does not read. Dispatchers stop at the high-water mark and overshoot by at
-/// most one entry, or one run of small ones, each, so that only unread answers can get here.
+/// Queue size above which the client is disconnected for not reading. Each dispatcher stops at the high-water
+/// mark and overshoots by at most one entry or one run of small entries, so only unread responses can reach
+/// this size.
 pub const HARD_CAP_BYTES: usize = 64 * 1024 * 1024;
 
 const _: () = assert!(LOW_WATER_BYTES < HIGH_WATER_BYTES && HIGH_WATER_BYTES < HARD_CAP_BYTES);
 
-/// What a queued command costs beside its payload and the names it carries: its place in the queue.
-const PLACE_COST_BYTES: usize = size_of::<Queued>();
+/// The memory of one queue element, which is charged for each command in addition to its payload and names.
+const ELEMENT_BYTES: usize = size_of::<Queued>();
 
-/// Who is at the other end, as CONNECT said.
+/// Information about the client of a connection, mostly from its CONNECT command.
 #[derive(Clone, Debug, Default)]
 pub struct ClientInfo {
-    /// Name and version of the client library; empty before CONNECT.
+    /// The name and version of the client library. Empty before CONNECT.
     pub version: String,
-    /// Protocol version in use: the smaller of the two peers'.
+    /// The protocol version in use: the lower of the client's and the broker's versions.
     pub protocol: i32,
-    /// Remote address, as in the REST API's stats.
+    /// The client's address, as shown in the REST API's stats.
     pub address: String,
     pub is_encrypted: bool,
     pub feature_flags: api::FeatureFlags,
-    /// When the connection was made, in ms since 1970.
+    /// The time at which the client connected, in ms since 1970.
     pub connected_since_ms: u64,
 }
 
 impl ClientInfo {
-    /// The Rust crate files CLOSE_PRODUCER away unread: only the end of the connection makes its producers come back.
+    /// Returns whether the client ignores CLOSE_PRODUCER, as the Rust crate does. Its producers reconnect
+    /// only when the connection closes.
     pub fn ignores_close_producer(&self) -> bool {
         self.version.starts_with("pulsar-rs")
     }
 
-    /// The C++ core, Go and the Rust crate drop the reason of an ERROR that answers CONNECT; the first two try on until their time is up.
+    /// Returns whether the client discards the reason in an ERROR response to CONNECT. The C++ core, Go and
+    /// the Rust crate do; the first two retry until they time out.
     pub fn ignores_refused_connect(&self) -> bool {
         ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go", "pulsar-rs"]
             .iter()
             .any(|name| self.version.starts_with(name))
     }
 
-    /// The C++ core (so Python too) and Go drop the connection on REACHED_END_OF_TOPIC.
+    /// Returns whether the client supports REACHED_END_OF_TOPIC. The C++ core (and so Python) and Go close
+    /// the connection when they receive it.
     pub fn knows_reached_end_of_topic(&self) -> bool {
         ["Pulsar-Java", "DotPulsar"].iter().any(|name| self.version.starts_with(name))
     }
 }
 
-/// What is to be written.
+/// An element of the send queue.
 pub(crate) enum Queued {
-    /// One frame.
+    /// One frame that has not been encoded yet.
     Frame { command: Command, payload: Bytes },
-    /// Frames that are encoded already.
+    /// One or more frames that are already encoded.
     Part(Part),
 }
 
-/// Cheap to clone; all clones are the same connection. Sending to a connection that ended does nothing.
+/// A handle to a connection's send queue. Cheap to clone; all clones refer to the same connection. Sending to
+/// a closed connection does nothing.
 #[derive(Clone)]
 pub struct Outbound(Arc<Connection>);
 
-/// What all clones share.
+/// The connection state that all clones of an [`Outbound`] share.
 pub struct Connection {
     id: ConnectionId,
-    /// Set once, by CONNECT; only the connection itself holds an `Outbound` before.
+    /// The client's details, set once by CONNECT. Before that, only the connection itself holds an
+    /// `Outbound`.
     client: OnceLock<ClientInfo>,
     before_connect: ClientInfo,
     queue: Mutex<Queue>,
-    /// Bytes in `queue` and in the writer's hands. Written under the queue's lock by senders, without it by the writer.
+    /// Number of bytes in `queue` plus those that the writer is writing. Senders update it under the queue's
+    /// lock, the writer without the lock.
     queued_bytes: AtomicUsize,
-    /// Not 0: a topic was told 'not writable', and waits until fewer bytes than this are queued.
+    /// The queue size below which dispatch resumes, if a topic has found the connection not writable;
+    /// otherwise 0.
     resume_below: AtomicUsize,
     slow_clients: SlowClients,
-    /// The writer sleeps on it.
+    /// Wakes the writer when a frame is queued or the state changes.
     work: Notify,
     state: watch::Sender<State>,
-    /// Reads that brought bytes.
+    /// Number of reads from the socket that returned data.
     received: AtomicU64,
-    /// The reader waits for room, and does not listen.
+    /// Whether the reader has stopped reading while it waits for capacity.
     is_paused: AtomicBool,
-    /// PONGs that came, and who waits for the next one.
+    /// Number of PONGs received. `ponged` wakes the tasks that wait for the next one.
     pongs: AtomicU64,
     ponged: Notify,
 }
@@ -114,28 +125,29 @@ pub struct Connection {
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<Queued>,
-    /// No frame is taken any more.
+    /// Whether the queue has stopped accepting frames.
     closed: bool,
 }
 
-/// Moves forward only.
+/// The lifecycle state of a connection. It only moves forward.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum State {
     Open,
-    /// What is queued is still written, then the connection ends.
+    /// The queued frames are still written, and then the connection ends.
     Closing,
-    /// Ends now.
+    /// The connection ends immediately, and queued frames are discarded.
     Aborted,
 }
 
 impl Outbound {
-    /// A queue without a writer yet; `address` names the peer.
+    /// Creates a send queue that has no writer yet. `address` is the client's address.
     pub fn new(connection: ConnectionId, address: impl Into<String>) -> Self {
-        Self::among(SlowClients::default(), connection, address)
+        Self::with_shared_limit(SlowClients::default(), connection, address)
     }
 
-    /// The same for one of a broker's many connections.
-    pub(crate) fn among(
+    /// Creates a send queue that shares the broker-wide memory limit in `slow_clients` with other
+    /// connections.
+    pub(crate) fn with_shared_limit(
         slow_clients: SlowClients,
         connection: ConnectionId,
         address: impl Into<String>,
@@ -158,7 +170,7 @@ impl Outbound {
         }))
     }
 
-    /// The same connection, as topics see it.
+    /// Returns this connection as the [`Client`] through which topics send.
     pub fn client_of_topics(&self) -> Arc<dyn Client> {
         self.0.clone()
     }
@@ -173,55 +185,57 @@ impl Deref for Outbound {
 }
 
 impl Connection {
-    /// Queues a simple frame.
+    /// Queues a command without a payload.
     pub fn send(&self, command: Command) {
         self.push(Queued::Frame { command, payload: Bytes::new() });
     }
 
-    /// Queues a payload frame; `payload` goes out unchanged behind the command, and uncopied unless it is small.
+    /// Queues a command with a payload. The payload is written unchanged after the command, and is copied
+    /// only if it is small.
     pub fn send_with_payload(&self, command: Command, payload: Bytes) {
         self.push(Queued::Frame { command, payload });
     }
 
-    /// Queues a frame that is encoded already.
+    /// Queues a frame that is already encoded.
     pub(super) fn send_encoded(&self, frame: Bytes) {
         self.push(Queued::Part(Part::of_frame(frame)));
     }
 
-    /// May more messages be dispatched? Once this said no, the connection calls `Handle::writable` on the topics it
-    /// consumes from as soon as the queue has drained.
+    /// Returns whether more messages may be dispatched. After this has returned false, the connection calls
+    /// `Handle::writable` on the topics that it consumes from as soon as the queue has drained.
     pub fn is_writable(&self) -> bool {
         let queued_bytes = self.queued_bytes();
-        if queued_bytes < CROWDED_BYTES {
+        if queued_bytes < REDUCED_HIGH_WATER_BYTES {
             return true;
         }
-        let (full, not_full) = self.slow_clients.marks();
+        let (full, not_full) = self.slow_clients.water_marks();
         if queued_bytes < full {
             return true;
         }
         if self.resume_below.swap(not_full, Ordering::SeqCst) == 0 {
             self.slow_clients.one_more_is_full();
         }
-        // The writer may have drained everything meanwhile: then it saw no refusal.
+        // The size is checked again, because the writer may have drained the queue before it could see
+        // `resume_below`.
         self.queued_bytes() < not_full
     }
 
-    /// Bytes accepted and not yet written.
+    /// Returns the number of bytes that are queued and not yet written.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::SeqCst)
     }
 
-    /// Ends the connection after what is queued has been written. Idempotent.
+    /// Closes the connection after the queued frames have been written. Idempotent.
     pub fn close(&self) {
         self.advance(State::Closing);
     }
 
-    /// Ends the connection at once. Idempotent.
+    /// Closes the connection immediately and discards the queued frames. Idempotent.
     pub fn abort(&self) {
         self.advance(State::Aborted);
     }
 
-    /// Is the connection ending, or gone?
+    /// Returns whether the connection is closing or closed.
     pub fn is_closed(&self) -> bool {
         *self.state.borrow() != State::Open
     }
@@ -235,17 +249,17 @@ impl Connection {
     }
 
     pub(crate) fn set_client(&self, client: ClientInfo) {
-        // A second CONNECT closes the connection before it gets here.
+        // The value is never set twice, because a second CONNECT closes the connection before it gets here.
         let _ = self.client.set(client);
     }
 
-    /// Resolves when the state is at least `state`.
+    /// Waits until the connection has reached `state` or a later state.
     pub(crate) async fn reached(&self, state: State) {
-        // Fails only when the sender is gone, which `self` keeps.
+        // This fails only if the sender is dropped, and `self` owns the sender.
         let _ = self.state.subscribe().wait_for(|now| *now >= state).await;
     }
 
-    /// The reader got bytes from the peer.
+    /// Records that the reader received bytes from the client.
     pub(crate) fn note_received(&self) {
         self.received.fetch_add(1, Ordering::SeqCst);
     }
@@ -254,7 +268,8 @@ impl Connection {
         self.received.load(Ordering::SeqCst)
     }
 
-    /// The reader stops listening, or goes on; meanwhile the peer's silence means nothing.
+    /// Records that the reader has paused or resumed reading. While it is paused, silence does not mean that
+    /// the client is dead.
     pub(crate) fn set_paused(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::SeqCst);
         if !is_paused {
@@ -266,7 +281,7 @@ impl Connection {
         self.is_paused.load(Ordering::SeqCst)
     }
 
-    /// The reader came to a PONG.
+    /// Records that the reader received a PONG.
     pub(crate) fn note_pong(&self) {
         self.pongs.fetch_add(1, Ordering::SeqCst);
         self.ponged.notify_waiters();
@@ -276,7 +291,7 @@ impl Connection {
         self.pongs.load(Ordering::SeqCst)
     }
 
-    /// Resolves at the first PONG after the call to `pongs_so_far` that gave `before`. Cancel-safe.
+    /// Waits for the first PONG after the call to `pongs_so_far` that returned `before`. Cancel-safe.
     pub(crate) async fn pong_since(&self, before: u64) {
         loop {
             let ponged = self.ponged.notified();
@@ -289,8 +304,8 @@ impl Connection {
         }
     }
 
-    /// Takes everything queued, in order; waits while there is nothing. `None`: closed, and nothing is left.
-    /// Cancel-safe. For the one writer only.
+    /// Moves all queued frames to `into`, in order, and waits if there are none. Returns `None` when the
+    /// connection is closed and the queue is empty. Cancel-safe. Only the writer task may call this.
     pub(crate) async fn take(&self, into: &mut VecDeque<Queued>) -> Option<()> {
         debug_assert!(into.is_empty());
         loop {
@@ -308,12 +323,13 @@ impl Connection {
         }
     }
 
-    /// The writer is done with frames of this cost. True: dispatch was refused before, and may go on now.
+    /// Records that the writer has written frames of this total cost. Returns true if dispatch was paused and
+    /// may resume.
     pub(crate) fn written(&self, cost: usize) -> bool {
         self.dequeued(cost) < self.resume_below.load(Ordering::SeqCst) && self.resume()
     }
 
-    /// Queues what is to be written.
+    /// Appends an element to the send queue, and disconnects the client if the queue exceeds the hard cap.
     pub(super) fn push(&self, frame: Queued) {
         let cost = frame.cost();
         let queued_bytes = {
@@ -328,25 +344,26 @@ impl Connection {
         };
         self.work.notify_one();
         if queued_bytes > HARD_CAP_BYTES {
-            self.give_up(queued_bytes);
+            self.disconnect_slow_client(queued_bytes);
         }
     }
 
-    /// Gives the bytes that are left.
+    /// Subtracts `cost` from the queue size, and returns the remaining size.
     fn dequeued(&self, cost: usize) -> usize {
         let before = self.queued_bytes.fetch_sub(cost, Ordering::SeqCst);
         self.slow_clients.on_queued(before, before - cost);
         before - cost
     }
 
-    fn give_up(&self, queued_bytes: usize) {
+    fn disconnect_slow_client(&self, queued_bytes: usize) {
         let client = self.client();
         tracing::warn!(
             peer = client.address,
             client = client.version,
             queued_bytes,
             limit = HARD_CAP_BYTES,
-            "client does not read what it asked for; disconnecting it"
+            "the client is not reading its responses and the send queue exceeds its limit; disconnecting \
+             the client"
         );
         self.abort();
     }
@@ -374,7 +391,7 @@ impl Connection {
 }
 
 impl Connection {
-    /// Whether a topic waited for room; it does not any more.
+    /// Clears the connection's "full" state, and returns whether a topic was waiting for the queue to drain.
     fn resume(&self) -> bool {
         let was_full = self.resume_below.swap(0, Ordering::SeqCst) != 0;
         if was_full {
@@ -392,9 +409,9 @@ impl Drop for Connection {
 }
 
 impl Queued {
-    /// Bytes accounted for it while it is queued.
+    /// Returns the number of bytes that are charged for this element while it is queued.
     pub(crate) fn cost(&self) -> usize {
-        PLACE_COST_BYTES
+        ELEMENT_BYTES
             + match self {
                 Queued::Frame { command, payload } => payload.len() + names_bytes(command),
                 Queued::Part(part) => part.len(),
@@ -402,7 +419,8 @@ impl Queued {
     }
 }
 
-/// Lists of topics are the only commands that can be large.
+/// Returns the memory of the topic and segment lists in a command. Only commands with such lists can be
+/// large.
 fn names_bytes(command: &Command) -> usize {
     let bytes = |names: &[String]| names.iter().map(|name| size_of::<String>() + name.len()).sum();
     match command {
@@ -447,7 +465,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_dispatcher_is_told_once_when_the_queue_has_drained() {
+    async fn a_paused_dispatcher_is_notified_once_when_the_queue_has_drained() {
         let outbound = outbound();
         outbound.send_with_payload(api::CommandPing {}.into(), Bytes::from(vec![0; HIGH_WATER_BYTES]));
         assert!(!outbound.is_writable());
@@ -460,11 +478,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn thousands_of_clients_that_read_slowly_share_what_may_wait_for_them() {
+    async fn thousands_of_slow_clients_share_one_memory_limit() {
         const FULL_MAX: usize = 8;
         let slow_clients = SlowClients::new(FULL_MAX * HIGH_WATER_BYTES);
         let message = Bytes::from(vec![0; 4096]);
-        let clients = (0..1000).map(|id| Outbound::among(slow_clients.clone(), ConnectionId(id), "slow"));
+        let clients = (0..1000).map(|id| Outbound::with_shared_limit(slow_clients.clone(), ConnectionId(id), "slow"));
         let clients: Vec<_> = clients
             .inspect(|client| {
                 while client.is_writable() {
@@ -473,11 +491,11 @@ mod tests {
             })
             .collect();
         let waiting: usize = clients.iter().map(|client| client.queued_bytes()).sum();
-        assert!(waiting < (FULL_MAX + 1) * HIGH_WATER_BYTES + 1000 * (CROWDED_BYTES + 8192), "{waiting}");
-        assert!(drain(&clients[999]).await.1, "one with little room hears of it when it has drained");
+        assert!(waiting < (FULL_MAX + 1) * HIGH_WATER_BYTES + 1000 * (REDUCED_HIGH_WATER_BYTES + 8192), "{waiting}");
+        assert!(drain(&clients[999]).await.1, "a connection with a reduced limit also resumes when it has drained");
         drop(clients);
-        let (full, _) = slow_clients.marks();
-        assert_eq!(full, HIGH_WATER_BYTES, "those who are gone take no room");
+        let (full, _) = slow_clients.water_marks();
+        assert_eq!(full, HIGH_WATER_BYTES, "closed connections do not count against the shared limit");
     }
 
     #[tokio::test]
@@ -489,7 +507,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn closing_hands_out_what_is_queued_and_takes_nothing_more() {
+    async fn closing_flushes_queued_frames_and_accepts_no_more() {
         let outbound = outbound();
         outbound.send(api::CommandPing {}.into());
         outbound.close();
@@ -511,17 +529,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_probe_hears_of_a_pong_that_arrives_after_it_began() {
+    async fn a_probe_sees_a_pong_that_arrives_after_it_began() {
         let outbound = outbound();
         outbound.note_pong();
-        let hear = outbound.pong_since(outbound.pongs_so_far());
-        tokio::pin!(hear);
+        let pong = outbound.pong_since(outbound.pongs_so_far());
+        tokio::pin!(pong);
         tokio::select! {
             biased;
-            () = &mut hear => panic!("nothing arrived yet"),
+            () = &mut pong => panic!("nothing arrived yet"),
             () = std::future::ready(()) => {}
         }
         outbound.note_pong();
-        hear.await;
+        pong.await;
     }
 }

@@ -1,7 +1,7 @@
-//! How much memory slow clients may take, all connections of a broker together.
+//! Limits the memory that the send queues of slow clients use, across all connections of a broker.
 //!
-//! One that reads slowly costs a megabyte, which keeps a network busy; thousands of them would cost more than there is. So once many
-//! queues are full the others take less.
+//! A slow client's queue holds a megabyte, which keeps a network busy, but thousands of such queues would
+//! exhaust the memory. Once many queues are full, the high-water mark is therefore lowered for the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
@@ -10,22 +10,25 @@ use magnetar_common::memory;
 
 use super::{HIGH_WATER_BYTES, LOW_WATER_BYTES};
 
-/// No queue is full below this, however many there are: a few thousand of them cost less than [`FULL_BYTES_MAX`].
-pub(crate) const CROWDED_BYTES: usize = 16 * 1024;
+/// The high-water mark of a send queue while many queues are full. A few thousand queues of this size use
+/// less than [`FULL_BYTES_MAX`].
+pub(crate) const REDUCED_HIGH_WATER_BYTES: usize = 16 * 1024;
 
-/// Short queues, and most changes of long ones, touch nothing that connections share.
+/// Granularity of the shared count of queued bytes. Short queues, and most changes to long ones, therefore do
+/// not touch the shared counter.
 const STEP_BYTES: usize = 128 * 1024;
 
-/// In queues that are full to the high-water mark.
+/// Maximum total size of the send queues that are filled to the normal high-water mark.
 const FULL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Clones share it.
+/// The broker-wide accounting of full send queues. Clones share the same counters.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowClients {
-    /// Connections whose queue is full.
+    /// Number of connections whose send queue is full.
     full: Arc<AtomicUsize>,
     full_max: usize,
-    /// Bytes in all queues, each rounded down to a [`STEP_BYTES`]: queues that fill side by side are all full only at the end.
+    /// Number of bytes in all send queues, each rounded down to a multiple of [`STEP_BYTES`]. The count of
+    /// full queues alone would miss many queues that fill up at the same time.
     queued: Arc<AtomicIsize>,
 }
 
@@ -36,24 +39,24 @@ impl Default for SlowClients {
 }
 
 impl SlowClients {
-    /// Lets as many queues be full as these bytes are enough for.
+    /// Creates a limit that allows as many full queues as fit in `queued` bytes.
     pub(crate) fn new(queued: usize) -> Self {
         let full_max = queued / HIGH_WATER_BYTES;
         Self { full: Arc::default(), queued: Arc::default(), full_max }
     }
 
-    /// Above how many bytes a queue is full now, and below how many it is not any more.
-    pub(crate) fn marks(&self) -> (usize, usize) {
-        // For a moment it is below zero where a writer is counted before its sender.
+    /// Returns the current high-water and low-water marks for a send queue, in bytes.
+    pub(crate) fn water_marks(&self) -> (usize, usize) {
+        // The counter is briefly negative if a writer's update is applied before the sender's.
         let queued = usize::try_from(self.queued.load(Ordering::Relaxed)).unwrap_or(0);
         let full = self.full.load(Ordering::Relaxed).max(queued / HIGH_WATER_BYTES);
         match full < self.full_max {
             true => (HIGH_WATER_BYTES, LOW_WATER_BYTES),
-            false => (CROWDED_BYTES, CROWDED_BYTES / 2),
+            false => (REDUCED_HIGH_WATER_BYTES, REDUCED_HIGH_WATER_BYTES / 2),
         }
     }
 
-    /// A queue has grown or shrunk.
+    /// Updates the shared count after a queue's size changed from `before` to `after` bytes.
     pub(crate) fn on_queued(&self, before: usize, after: usize) {
         let change =
             (after - after % STEP_BYTES).cast_signed() - (before - before % STEP_BYTES).cast_signed();

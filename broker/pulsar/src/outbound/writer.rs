@@ -1,6 +1,6 @@
-//! The task that writes one connection's frames: everything queued meanwhile leaves with as few system calls as
-//! possible, command headers and small payloads from one reused buffer, large payloads and what others encoded from where
-//! they are.
+//! Writes one connection's queued frames with as few system calls as possible. Command headers and small
+//! payloads are copied into one reused buffer; large payloads and pre-encoded frames are written without a
+//! copy.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -13,25 +13,25 @@ use tokio::io::AsyncWriteExt;
 use super::frames::{COPIED_MAX, Part};
 use super::{Outbound, Queued, State};
 
-/// Slices handed to one system call; Linux takes no more (`UIO_MAXIOV`).
+/// Maximum number of slices per system call. This is Linux's limit (`UIO_MAXIOV`).
 const SLICES_MAX: usize = 1024;
 
-/// Room for the headers and small payloads of one write: enough that the cost of a system call does not count, little
-/// enough to be still in the processor's cache when the kernel copies it. A buffer that a burst of large commands made larger
-/// is given back: an idle connection shall cost little.
+/// Size of the buffer for the headers and small payloads of one write. It is large enough to amortize the
+/// system call, and small enough to still be in the CPU cache when the kernel copies it. A buffer that grew
+/// beyond this size is freed, so that an idle connection uses little memory.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// One frame more fits while so much of the room is left, unless it is one of the rare large commands.
+/// Free buffer space that is required to add another frame. Only the rare large commands need more.
 const FRAME_BYTES: usize = COPIED_MAX + 256;
 
-/// Room for so many pieces is kept for the next write.
+/// Capacity of the list of pieces that is kept between writes.
 const PIECES_KEPT: usize = 16;
 
-/// What a buffer begins with. It doubles, up to the whole room and not beyond.
+/// Initial size of the write buffer. The buffer doubles up to `BUFFER_BYTES`.
 const BUFFER_BYTES_MIN: usize = 1024;
 
-/// Writes until the connection is closed and drained, aborted, or broken. `on_writable` is called when dispatchers
-/// that were refused may go on.
+/// Writes queued frames until the connection is closed and drained, is aborted, or fails. Calls `on_writable`
+/// when paused dispatchers may resume.
 pub(crate) async fn write_frames(
     outbound: Outbound,
     mut writer: WriteHalf,
@@ -67,27 +67,27 @@ async fn drain(
     writer.shutdown().await
 }
 
-/// What is written next.
+/// The data for one vectored write.
 #[derive(Default)]
 struct Batch {
-    /// Headers, and small payloads behind theirs.
+    /// The frame headers, each followed by its payload if that is small.
     buffer: BytesMut,
     pieces: Vec<Piece>,
-    /// How many slices `pieces` are at most.
+    /// An upper bound on the number of I/O slices in `pieces`.
     slices_max: usize,
     cost: usize,
 }
 
 enum Piece {
-    /// Of the buffer, from the last such piece on up to here.
-    Own(usize),
+    /// The part of `buffer` from the end of the previous such piece up to this offset.
+    Buffered(usize),
     Payload(Bytes),
     Part(Part),
 }
 
 impl Batch {
-    /// Takes from the front of the queue what fits one write; something at least. The more, the better: each
-    /// write wakes the receiver, and over loopback the two are in each other's way.
+    /// Moves as many frames as fit in one write from the front of the queue, and at least one. Larger writes
+    /// are faster, because each write wakes the receiver, which competes with the sender over loopback.
     fn fill(&mut self, queue: &mut VecDeque<Queued>) {
         let mut closed = 0;
         self.buffer.reserve(BUFFER_BYTES_MIN);
@@ -111,12 +111,12 @@ impl Batch {
             };
             if closed < self.buffer.len() {
                 closed = self.buffer.len();
-                self.pieces.push(Piece::Own(closed));
+                self.pieces.push(Piece::Buffered(closed));
             }
             self.pieces.push(piece);
         }
         if closed < self.buffer.len() {
-            self.pieces.push(Piece::Own(self.buffer.len()));
+            self.pieces.push(Piece::Buffered(self.buffer.len()));
         }
     }
 
@@ -125,7 +125,7 @@ impl Batch {
         let mut start = 0;
         for piece in &self.pieces {
             match piece {
-                Piece::Own(end) => {
+                Piece::Buffered(end) => {
                     slices.push(IoSlice::new(&self.buffer[start..*end]));
                     start = *end;
                 }
@@ -150,7 +150,8 @@ impl Batch {
     }
 }
 
-/// A slice of the buffer may come before it.
+/// Returns an upper bound on the I/O slices that a queue element adds, including the slice of the buffer that
+/// may precede it.
 fn slices_max(queued: &Queued) -> usize {
     match queued {
         Queued::Frame { payload, .. } if payload.len() <= COPIED_MAX => 0,

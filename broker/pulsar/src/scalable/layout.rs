@@ -1,11 +1,12 @@
-//! Layouts and assignments of segments as clients of Pulsar 5 are told them.
+//! Converts segment layouts and assignments to the protocol messages of Pulsar 5.
 
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::scalable::{Assignment, Layout, Segment};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api;
 
-/// `controller`: the broker that assigns segments to consumers; `None`: any.
+/// Converts a layout to its protocol message. `controller` is the broker that assigns segments to consumers,
+/// or `None` if any broker may be used.
 pub(crate) fn dag(topic: &TopicName, layout: &Layout, controller: Option<Owner>) -> api::ScalableTopicDag {
     let mut children = layout.children();
     let info = |segment: &Segment| {

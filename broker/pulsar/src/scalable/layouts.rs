@@ -1,6 +1,7 @@
-//! Sessions for a topic's layout: SCALABLE_TOPIC_LOOKUP, which is answered at once and whenever the topic has other segments.
+//! Handles SCALABLE_TOPIC_LOOKUP, which opens a session that receives a topic's layout immediately and again
+//! whenever its segments change.
 //!
-//! Every producer and consumer of Pulsar 5's client begins with one, for a regular topic too.
+//! Every producer and consumer of the Pulsar 5 client opens such a session first, even for a regular topic.
 
 use magnetar_broker_core::controller::LayoutFeed;
 use magnetar_broker_core::namespace::Owner;
@@ -12,7 +13,7 @@ use crate::connection::context::{Context, Room};
 use crate::wire::errors::for_lookup;
 use crate::wire::refusal::Refusal;
 
-/// Sessions of one connection.
+/// Maximum number of layout sessions per connection.
 pub(crate) const LAYOUTS_MAX: usize = 10_000;
 
 impl Context {
@@ -20,7 +21,8 @@ impl Context {
         let id = command.session_id;
         let Some(stop) = self.layouts.begin(id) else {
             let message =
-                format!("{LAYOUTS_MAX} topics are followed on this connection; use more connections");
+                format!("this connection has reached its limit of {LAYOUTS_MAX} topic layout sessions; use \
+                     more connections");
             return self.send(refused(id, Refusal::not_allowed(message)));
         };
         let context = self.clone();
@@ -31,7 +33,7 @@ impl Context {
             };
             match opened.await {
                 Ok(feed) => {
-                    context.tell_layout(id, &feed).await;
+                    context.send_layout(id, &feed).await;
                     tokio::spawn(async move {
                         tokio::select! {
                             biased;
@@ -51,12 +53,13 @@ impl Context {
     async fn follow(&self, session_id: u64, mut feed: LayoutFeed) {
         loop {
             feed.changed().await;
-            // Producers wait for it, and a client takes the controller from a session's first answer only.
+            // The controller is not looked up, because producers are waiting for this update and a client
+            // reads the controller only from a session's first response.
             self.send(update(session_id, &feed, None));
         }
     }
 
-    async fn tell_layout(&self, session_id: u64, feed: &LayoutFeed) {
+    async fn send_layout(&self, session_id: u64, feed: &LayoutFeed) {
         let controller = match self.service.ownership.is_shared() {
             true => self.service.serving(feed.topic()).await,
             false => None,
@@ -69,7 +72,8 @@ fn update(session_id: u64, feed: &LayoutFeed, controller: Option<Owner>) -> api:
     api::CommandScalableTopicUpdate {
         session_id,
         dag: Some(dag(feed.topic(), feed.layout(), controller)),
-        // Whatever name the client used: Java's takes no other scheme.
+        // The canonical name is sent regardless of the name that the client used, because the Java client
+        // accepts no other scheme.
         resolved_topic_name: Some(feed.topic().to_string()),
         ..Default::default()
     }

@@ -1,6 +1,7 @@
-//! Consumers that share a topic's segments: SCALABLE_TOPIC_SUBSCRIBE and SCALABLE_TOPIC_UNSUBSCRIBE.
+//! Handles SCALABLE_TOPIC_SUBSCRIBE and SCALABLE_TOPIC_UNSUBSCRIBE, through which a group of consumers shares
+//! a topic's segments.
 //!
-//! A member gets its segments here, and consumes each of them with an ordinary SUBSCRIBE.
+//! A member receives its segment assignment here, and consumes each segment with an ordinary SUBSCRIBE.
 
 use magnetar_broker_core::controller::{LayoutFeed, Membership, Told};
 use magnetar_broker_core::scalable::Reading;
@@ -13,10 +14,11 @@ use crate::connection::context::{Context, Room};
 use crate::wire::errors::for_lookup;
 use crate::wire::refusal::Refusal;
 
-/// Memberships of one connection.
+/// Maximum number of consumer group memberships per connection.
 pub(crate) const MEMBERSHIPS_MAX: usize = 1_000;
 
-/// Of a subscription, and of a consumer: they are kept as long as it is a member.
+/// Maximum length of a subscription name and of a consumer name. Both are kept in memory for the duration of
+/// the membership.
 const NAME_BYTES_MAX: usize = 1_024;
 
 impl Context {
@@ -27,14 +29,15 @@ impl Context {
     ) {
         let (id, request_id) = (command.consumer_id, command.request_id);
         let Some(stop) = self.memberships.begin(id) else {
-            let message = format!("{MEMBERSHIPS_MAX} such consumers are open on this connection; close some");
+            let message = format!("this connection has reached its limit of {MEMBERSHIPS_MAX} scalable topic consumers; \
+                 close some of them");
             return self.send(refused(request_id, Refusal::not_allowed(message)));
         };
         let context = self.clone();
         self.spawn(room, async move {
             let joined = tokio::select! {
                 biased;
-                () = stop.given() => Err(Refusal::not_ready("the consumer was closed or opened again")),
+                () = stop.given() => Err(Refusal::not_ready("the consumer was closed, or replaced by a request with the same id")),
                 joined = context.join(&command) => joined,
             };
             match joined {
@@ -42,7 +45,7 @@ impl Context {
                     tokio::select! {
                         biased;
                         () = stop.given() => {}
-                        () = context.stay(id, membership) => {}
+                        () = context.send_assignments(id, membership) => {}
                     }
                 })),
                 Err(refusal) => {
@@ -53,21 +56,23 @@ impl Context {
         });
     }
 
-    /// Answers the request with the new member's segments.
+    /// Joins the consumer group, and responds with the new member's segments.
     async fn join(&self, command: &api::CommandScalableTopicSubscribe) -> Result<Membership, Refusal> {
         for name in [&command.subscription, &command.consumer_name] {
             if name.is_empty() || name.len() > NAME_BYTES_MAX {
                 let reason =
-                    format!("a subscription's and a consumer's name have 1 to {NAME_BYTES_MAX} bytes");
+                    format!("the subscription name and the consumer name must each be 1 to {NAME_BYTES_MAX} \
+                         bytes long");
                 return Err(Refusal::not_allowed(reason));
             }
         }
         let topic = segmented_topic(&command.topic)?;
-        let elsewhere = || Refusal::not_ready(format!("another broker serves {topic}; look it up again"));
-        // A scalable topic is created by the session for its layout, which knows whether the client wants that.
+        let not_served_here = || Refusal::not_ready(format!("another broker serves {topic}; repeat the lookup"));
+        // A scalable topic is not created here. Its layout session creates it, because only that request
+        // states whether the client wants creation.
         let feed = LayoutFeed::open(&self.service, &topic, topic.form() == Form::Regular).await?;
         if !self.service.ownership.is_owned(&topic) {
-            return Err(elsewhere());
+            return Err(not_served_here());
         }
         let reading = match command.consumer_type() {
             api::ScalableConsumerType::Stream => Reading::Stream,
@@ -75,7 +80,7 @@ impl Context {
         };
         let mut membership =
             Membership::new(&self.service, feed, &command.subscription, reading, &command.consumer_name);
-        let Told::Segments(told) = membership.next().await else { return Err(elsewhere()) };
+        let Told::Segments(told) = membership.next().await else { return Err(not_served_here()) };
         self.send(api::CommandScalableTopicSubscribeResponse {
             request_id: command.request_id,
             assignment: Some(assignment(membership.topic(), &told)),
@@ -84,15 +89,18 @@ impl Context {
         Ok(membership)
     }
 
-    /// As long as the topic is controlled here.
-    async fn stay(&self, consumer_id: u64, mut membership: Membership) {
+    /// Sends each new assignment to the member for as long as this broker controls the topic, and then closes
+    /// the connection.
+    async fn send_assignments(&self, consumer_id: u64, mut membership: Membership) {
         while let Told::Segments(told) = membership.next().await {
             let assignment = assignment(membership.topic(), &told);
             self.send(api::CommandScalableTopicAssignmentUpdate { consumer_id, assignment });
         }
-        // Nothing else makes a client ask the other broker for its segments; upstream does the same.
+        // Only a closed connection makes the client ask the new controller for its segments. Apache Pulsar
+        // does the same.
         let (topic, client) = (membership.topic(), &self.outbound.client().address);
-        tracing::info!(%topic, client, "its group of consumers moves with it");
+        tracing::info!(%topic, client, "this broker stopped controlling the scalable topic; closing the connection so that the \
+             consumer joins at the new controller");
         self.outbound.close();
     }
 

@@ -1,4 +1,4 @@
-//! The commands for Pulsar 5's scalable topics.
+//! Handles the commands for Pulsar 5's scalable topics.
 
 pub(crate) mod layout;
 pub(crate) mod layouts;

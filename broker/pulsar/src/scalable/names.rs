@@ -1,11 +1,12 @@
-//! Names of topics as clients of Pulsar 5 say them.
+//! Parses the topic names that Pulsar 5 clients send in commands for scalable topics.
 
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 use magnetar_proto::pulsar::api::ServerError;
 
 use crate::wire::refusal::Refusal;
 
-/// A topic that can be seen as segments: stored, and whole.
+/// Parses the name of a topic that has a segment layout. The topic must be persistent, and must not be a
+/// segment or a partition.
 pub(crate) fn segmented_topic(text: &str) -> Result<TopicName, Refusal> {
     let topic: TopicName = text.parse()?;
     if topic.domain() != Domain::Persistent {
@@ -16,7 +17,7 @@ pub(crate) fn segmented_topic(text: &str) -> Result<TopicName, Refusal> {
     }
     if topic.partition().is_some() {
         let whole = topic.without_partition();
-        // As upstream.
+        // Apache Pulsar returns the same error code.
         return Err(Refusal::new(ServerError::TopicNotFound, format!("{topic} is a partition; use {whole}")));
     }
     Ok(topic)

@@ -1,4 +1,5 @@
-//! Watchers of a namespace's scalable topics: WATCH_SCALABLE_TOPICS, for a consumer of all those that have some properties.
+//! Handles WATCH_SCALABLE_TOPICS, which reports the scalable topics of a namespace that have given
+//! properties, for consumers that subscribe to all of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,18 +13,20 @@ use crate::discovery::topic_watchers::WATCHERS_MAX;
 use crate::wire::errors::for_lookup;
 use crate::wire::refusal::Refusal;
 
-/// After a listing a watcher rests so many times as long as it took, so that many new topics are one change.
-const RESTS: u32 = 20;
+/// Length of a watcher's pause after a listing, as a multiple of the listing's duration. The pause combines
+/// many new topics into one update.
+const PAUSE_FACTOR: u32 = 20;
 
-/// After a listing that failed. What cannot be read is not gone.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Delay before a failed listing is retried. A failed listing must not be reported as deleted topics.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Context {
     pub(crate) fn on_watch_scalable_topics(&self, room: Room, command: api::CommandWatchScalableTopics) {
         let id = command.watch_id;
         let Some(stop) = self.scalable_watchers.begin(id) else {
             let message =
-                format!("{WATCHERS_MAX} namespaces are watched on this connection; close some consumers");
+                format!("this connection has reached its limit of {WATCHERS_MAX} scalable topic watchers; \
+                     close some consumers");
             return self.send(refused(id, Refusal::not_allowed(message)));
         };
         let context = self.clone();
@@ -39,7 +42,8 @@ impl Context {
         });
     }
 
-    /// Ends only if its first answer cannot be given.
+    /// Sends the matching topics and then every change to them. Returns only if the initial snapshot cannot
+    /// be sent.
     async fn watch_scalable_topics(
         &self,
         room: Room,
@@ -50,9 +54,9 @@ impl Context {
         if service.store.namespace(&namespace).await?.is_none() {
             return Err(LoadError::UnknownNamespace(namespace).into());
         }
-        let wanted = Vec::from_iter(command.property_filters.into_iter().map(|pair| (pair.key, pair.value)));
+        let filters = Vec::from_iter(command.property_filters.into_iter().map(|pair| (pair.key, pair.value)));
         let list = || async {
-            service.store.scalable_topics_with(&namespace, &wanted).await.map(BTreeSet::from_iter)
+            service.store.scalable_topics_with(&namespace, &filters).await.map(BTreeSet::from_iter)
         };
         let changes = service.scalable.feeds.of_namespace(&namespace);
         let mut seen = changes.count();
@@ -64,7 +68,7 @@ impl Context {
             changes.since(seen).await;
             let (count, began) = (changes.count(), service.clock.now());
             let Ok(listed) = list().await else {
-                service.clock.sleep(RETRY_AFTER).await;
+                service.clock.sleep(RETRY_DELAY).await;
                 continue;
             };
             if listed != known {
@@ -75,7 +79,7 @@ impl Context {
             (seen, known) = (count, listed);
             let took = service.clock.now().saturating_sub(began);
             if !took.is_zero() {
-                service.clock.sleep(took * RESTS).await;
+                service.clock.sleep(took * PAUSE_FACTOR).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What is different for a producer or consumer whose topic is a segment of a scalable one.
+//! Handles the special cases of producers and consumers on a segment of a scalable topic.
 
 use magnetar_broker_core::controller;
 use magnetar_broker_core::controller::{Request, Start};
@@ -12,8 +12,10 @@ use crate::connection::context::{Context, properties};
 use crate::wire::refusal::Refusal;
 
 impl Context {
-    /// A producer with an old layout may name a segment that has been deleted since. Told that it is sealed, it waits for the next.
-    pub(crate) async fn unpublishable(&self, name: &TopicName, error: LoadError) -> Refusal {
+    /// Returns the error for a producer whose topic could not be loaded. A producer with an old layout may
+    /// name a deleted segment; that is reported as terminated, so that the producer waits for the next
+    /// layout.
+    pub(crate) async fn producer_load_error(&self, name: &TopicName, error: LoadError) -> Refusal {
         let (Some(id), LoadError::NotFound(_)) = (name.segment(), &error) else { return error.into() };
         match self.service.store.scalable_in_use(name).await {
             Ok(Some(record)) if id < record.layout.next_id => TopicError::Terminated.into(),
@@ -22,14 +24,15 @@ impl Context {
         }
     }
 
-    /// Has a subscription that is new to the whole topic created on all its segments.
-    pub(crate) async fn subscribe_to_whole(
+    /// Creates the subscription on all segments of a scalable topic, if the scalable topic does not have it
+    /// yet.
+    pub(crate) async fn subscribe_to_all_segments(
         &self,
         name: &TopicName,
         topic: &Handle,
         command: &api::CommandSubscribe,
     ) -> Result<(), Refusal> {
-        // A regular topic is a segment only after a migration, which has terminated it.
+        // A regular topic becomes a segment only through a migration, which terminates it.
         if name.form() != Form::Segment && !topic.is_terminated() {
             return Ok(());
         }

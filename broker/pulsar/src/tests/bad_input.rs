@@ -1,4 +1,4 @@
-//! Whatever a peer sends ends its own connection at most.
+//! Tests that invalid input closes at most the connection that sent it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_proto::pulsar::frame::MAX_FRAME_SIZE;
@@ -7,7 +7,8 @@ use proptest::prelude::*;
 
 use super::peer::{Bench, Peer, connect};
 
-/// Sends the bytes after the handshake of one connection; that one is closed, another one does not notice.
+/// Sends the bytes after a handshake, and checks that this connection is closed while another one keeps
+/// working.
 async fn closes_only_its_connection(bytes: &[u8]) {
     let bench = Bench::new().await;
     let mut bystander = bench.connect().await;
@@ -33,7 +34,7 @@ async fn garbage_closes_the_connection() {
 
 #[tokio::test]
 async fn an_unknown_command_closes_the_connection() {
-    // type = 99, and nothing else.
+    // The command has type 99 and no other fields.
     closes_only_its_connection(&[0, 0, 0, 6, 0, 0, 0, 2, 0x08, 99]).await;
 }
 
@@ -78,7 +79,7 @@ async fn send_without_a_message_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_is_pinged_and_then_given_up() {
+async fn a_silent_peer_is_pinged_and_then_disconnected() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     bench.clock.advance(bench.service.config.keep_alive);
@@ -92,7 +93,7 @@ async fn a_silent_peer_is_pinged_and_then_given_up() {
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_connect_in_time_is_given_up() {
+async fn a_peer_that_does_not_connect_in_time_is_disconnected() {
     let bench = Bench::new().await;
     let peer: Peer = bench.dial();
     while bench.clock.sleepers() == 0 {
@@ -105,13 +106,14 @@ async fn a_peer_that_does_not_connect_in_time_is_given_up() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Any bytes at all: the task ends without a panic once the peer is gone.
+    /// Sends arbitrary bytes, and checks that the connection's task ends without a panic once the client
+    /// disconnects.
     #[test]
-    fn no_bytes_make_a_connection_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), shaken in any::<bool>()) {
+    fn no_bytes_make_a_connection_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), after_handshake in any::<bool>()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let bench = Bench::new().await;
-            let mut peer = if shaken { bench.connect().await } else { bench.dial() };
+            let mut peer = if after_handshake { bench.connect().await } else { bench.dial() };
             peer.send_bytes(&bytes).await;
             peer.hang_up().await;
         });

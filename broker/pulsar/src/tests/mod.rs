@@ -1,4 +1,4 @@
-//! Connections driven by a scripted peer that speaks the protocol's frames over an in-memory socket.
+//! Tests connections with a scripted client that exchanges frames over an in-memory socket.
 
 mod bad_input;
 mod peer;

@@ -1,4 +1,4 @@
-//! The scripted peer, and a service without ledgers for it to talk to.
+//! Provides the scripted client for these tests, and a broker service without ledgers for it to connect to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +25,11 @@ use tokio::task::JoinHandle;
 use crate::connection::serve;
 use crate::outbound::slow_clients::SlowClients;
 
-/// Long enough for any machine; a test that waits for it has failed.
+/// Timeout for every wait in these tests. It is long enough for any machine, so reaching it means that the
+/// test has failed.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// No topic can be loaded.
+/// A topic loader that always fails.
 struct NoTopics;
 
 impl LoadTopic for NoTopics {
@@ -37,7 +38,7 @@ impl LoadTopic for NoTopics {
     }
 }
 
-/// A service whose clock the test moves.
+/// A broker service with a manual clock.
 pub(super) struct Bench {
     pub(super) service: Arc<BrokerService>,
     pub(super) clock: Arc<ManualClock>,
@@ -61,7 +62,7 @@ impl Bench {
         Bench { service, clock }
     }
 
-    /// A connection on which nothing was said yet.
+    /// Opens a connection without sending CONNECT.
     pub(super) fn dial(&self) -> Peer {
         let (near, far) = tokio::io::duplex(64 * 1024);
         let (reader, writer) = tokio::io::split(near);
@@ -72,13 +73,13 @@ impl Bench {
         Peer { socket: far, buffer: BytesMut::new(), served }
     }
 
-    /// A connection after the handshake.
+    /// Opens a connection and completes the handshake.
     pub(super) async fn connect(&self) -> Peer {
         let mut peer = self.dial();
         peer.send(connect(21)).await;
         match peer.receive().await {
             Some(Command::Connected(_)) => peer,
-            other => panic!("instead of CONNECTED: {other:?}"),
+            other => panic!("expected CONNECTED, got {other:?}"),
         }
     }
 }
@@ -111,16 +112,17 @@ impl Peer {
         self.send_bytes(&frame).await;
     }
 
-    /// A broker that has closed already is no failure: what it said before can still be read.
+    /// Writes raw bytes. A write error is ignored, because the frames that the broker sent before closing can
+    /// still be read.
     pub(super) async fn send_bytes(&mut self, bytes: &[u8]) {
         let _ = self.socket.write_all(bytes).await;
     }
 
-    /// The next command; `None` when the broker closed the connection.
+    /// Returns the next command, or `None` if the broker closed the connection.
     pub(super) async fn receive(&mut self) -> Option<Command> {
         tokio::time::timeout(PATIENCE, self.next_frame())
             .await
-            .expect("the broker says something")
+            .expect("the broker responds before the timeout")
             .map(|f| f.command)
     }
 
@@ -135,19 +137,20 @@ impl Peer {
         }
     }
 
-    /// The broker closes the connection without another word, and its task ends without a panic.
+    /// Checks that the broker closes the connection without sending anything more, and that its task ends
+    /// without a panic.
     pub(super) async fn closed(mut self) {
         assert_eq!(self.receive().await, None);
         self.served.await.expect("the connection's task does not panic");
     }
 
-    /// Goes away; the broker's task ends without a panic.
+    /// Disconnects, and checks that the broker's task ends without a panic.
     pub(super) async fn hang_up(self) {
         drop(self.socket);
-        tokio::time::timeout(PATIENCE, self.served).await.expect("it ends").expect("it does not panic");
+        tokio::time::timeout(PATIENCE, self.served).await.expect("the connection's task ends before the timeout").expect("the connection's task does not panic");
     }
 
-    /// PING is answered.
+    /// Checks that the broker responds to a PING.
     pub(super) async fn is_alive(&mut self) {
         self.send(api::CommandPing {}).await;
         assert_eq!(self.receive().await, Some(Command::Pong(api::CommandPong {})));

@@ -1,4 +1,4 @@
-//! SEND, up to where it is handed to a topic.
+//! Tests the validation of SEND, up to the point where the message is passed to a topic.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_topic::Handle;
@@ -11,7 +11,7 @@ use crate::messaging::producer::Send;
 use crate::messaging::sessions::Kind;
 use crate::outbound::{ConnectionId, Outbound, Queued};
 
-/// A connection's context with producer 1 on a topic that nobody reads.
+/// Returns a connection context with producer 1 on a topic that does not process its requests.
 async fn with_producer() -> Context {
     let bench = Bench::new().await;
     let context = Context::new(bench.service, Outbound::new(ConnectionId(1), "peer"));
@@ -93,6 +93,6 @@ async fn a_send_behind_the_close_of_its_producer_is_dropped_and_the_connection_s
 
     let again = context.sessions.begin_creation(Kind::Producer, 1).expect("a free id");
     context.sessions.not_created(&again);
-    assert!(context.check_send(&send(8), &message().freeze()).is_err(), "this one never was");
+    assert!(context.check_send(&send(8), &message().freeze()).is_err(), "a producer that never existed is a protocol violation");
     assert_eq!(sent(&context).await, []);
 }

@@ -1,4 +1,4 @@
-//! What a peer gets for its requests while no topic is involved.
+//! Tests the responses to requests that need no loaded topic.
 
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_proto::pulsar::Command;
@@ -7,7 +7,7 @@ use magnetar_proto::pulsar::api::{self, ServerError};
 use super::peer::{Bench, Peer, connect};
 
 #[tokio::test]
-async fn the_handshake_tells_the_limits_and_only_features_that_work() {
+async fn the_handshake_reports_the_limits_and_only_supported_features() {
     let bench = Bench::new().await;
     let mut peer = bench.dial();
     peer.send(connect(12)).await;
@@ -39,7 +39,7 @@ async fn partitions(peer: &mut Peer, topic: &str, create: bool) -> Result<u32, S
 }
 
 #[tokio::test]
-async fn partitions_are_told_from_plain_and_missing_topics() {
+async fn partition_metadata_distinguishes_partitioned_plain_and_missing_topics() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     let topic = "p".parse().expect("a topic name");
@@ -78,12 +78,12 @@ async fn error(peer: &mut Peer) -> (u64, ServerError) {
             assert!(!error.message.is_empty());
             (error.request_id, error.error())
         }
-        other => panic!("instead of ERROR: {other:?}"),
+        other => panic!("expected ERROR, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn what_is_not_done_here_is_refused_and_the_connection_lives_on() {
+async fn unsupported_requests_are_rejected_and_the_connection_stays_open() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     peer.send(api::CommandNewTxn { request_id: 1, ..Default::default() }).await;
@@ -121,7 +121,7 @@ async fn requests_for_unknown_consumers_and_producers_are_answered() {
 }
 
 #[tokio::test]
-async fn a_producer_of_a_topic_that_does_not_load_is_told_to_retry() {
+async fn a_producer_of_a_topic_that_does_not_load_gets_a_retriable_error() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     for request_id in 1..3 {

@@ -1,4 +1,4 @@
-//! Clients of Pulsar 5, which see every topic as segments.
+//! Tests the commands of Pulsar 5 clients, which treat every topic as a set of segments.
 
 use std::time::Duration;
 
@@ -30,11 +30,11 @@ fn open(session_id: u64, topic: &str) -> api::CommandScalableTopicLookup {
 async fn update(peer: &mut Peer) -> api::CommandScalableTopicUpdate {
     match peer.receive().await {
         Some(Command::ScalableTopicUpdate(update)) => *update,
-        other => panic!("instead of a layout: {other:?}"),
+        other => panic!("expected a layout, got {other:?}"),
     }
 }
 
-/// The topics that the segments are.
+/// Receives a layout update, and returns the topic name of each segment.
 async fn segments(peer: &mut Peer, session_id: u64) -> Vec<String> {
     let update = update(peer).await;
     assert_eq!((update.session_id, update.error), (session_id, None));
@@ -47,7 +47,7 @@ fn named(names: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_layout_of_a_topic_is_told_and_told_again_when_it_grows() {
+async fn the_layout_of_a_topic_is_sent_and_resent_when_it_grows() {
     let bench = Bench::new().await;
     partitioned(&bench, "p", 2).await;
     let mut peer = bench.connect().await;
@@ -64,13 +64,14 @@ async fn the_layout_of_a_topic_is_told_and_told_again_when_it_grows() {
     peer.is_alive().await;
     grow(&bench, "p", 4).await;
     peer.send(open(3, "p")).await;
-    assert_eq!(segments(&mut peer, 3).await.len(), 4, "and the closed session hears nothing");
+    assert_eq!(segments(&mut peer, 3).await.len(), 4, "the closed session receives no update");
     peer.is_alive().await;
 }
 
-/// The admin API makes the new partitions with their subscriptions, and counts them last.
+/// The admin API creates the new partitions with their subscriptions first, and updates the partition count
+/// last.
 #[tokio::test]
-async fn partitions_that_are_counted_later_than_they_are_there_are_told() {
+async fn new_partitions_are_reported_when_the_count_is_updated_after_their_creation() {
     let bench = Bench::new().await;
     partitioned(&bench, "p", 1).await;
     let mut peer = bench.connect().await;
@@ -85,7 +86,7 @@ async fn partitions_that_are_counted_later_than_they_are_there_are_told() {
     }
     peer.is_alive().await;
     grow(&bench, "p", 2).await;
-    // Less than the time after which a silent peer is pinged.
+    // The total is less than the keep-alive interval, so the broker sends no PING.
     for _ in 0..100 {
         bench.clock.advance(Duration::from_millis(50));
         for _ in 0..100 {
@@ -96,7 +97,7 @@ async fn partitions_that_are_counted_later_than_they_are_there_are_told() {
 }
 
 #[tokio::test]
-async fn what_has_no_layout_is_refused_and_the_connection_lives_on() {
+async fn a_topic_without_a_layout_is_rejected_and_the_connection_stays_open() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     let cases = [
@@ -119,7 +120,7 @@ async fn what_has_no_layout_is_refused_and_the_connection_lives_on() {
     peer.is_alive().await;
 }
 
-/// As another broker's controller does it.
+/// Splits a segment in the metadata store, as another broker's controller would.
 async fn split(bench: &Bench, topic: &str, segment: u64) {
     let (store, topic) = (&bench.service.store, topic.parse().expect("a topic name"));
     let (mut record, version) = store.scalable(&topic).await.expect("read").expect("a record");
@@ -133,7 +134,7 @@ async fn a_scalable_topic_is_created_by_its_first_session_and_found_under_both_n
     partitioned(&bench, "p", 1).await;
     let mut peer = bench.connect().await;
     peer.send(open(1, "topic://public/default/p")).await;
-    assert_eq!(segments(&mut peer, 1).await, named(&["p-partition-0"]), "a regular topic stays one");
+    assert_eq!(segments(&mut peer, 1).await, named(&["p-partition-0"]), "a regular topic remains a regular topic");
     let topic = "topic://public/default/t";
     peer.send(api::CommandScalableTopicLookup { create_if_missing: Some(false), ..open(2, topic) }).await;
     assert_eq!(update(&mut peer).await.error(), ServerError::TopicNotFound);
@@ -141,8 +142,8 @@ async fn a_scalable_topic_is_created_by_its_first_session_and_found_under_both_n
     assert_eq!(segments(&mut peer, 2).await, [""]);
 
     split(&bench, "t", 0).await;
-    let told = update(&mut peer).await;
-    let dag = told.dag.as_ref().expect("a layout");
+    let received = update(&mut peer).await;
+    let dag = received.dag.as_ref().expect("a layout");
     let shape = Vec::from_iter(
         dag.segments.iter().map(|s| (s.state(), s.hash_end, &s.parent_ids[..], &s.child_ids[..])),
     );
@@ -153,11 +154,11 @@ async fn a_scalable_topic_is_created_by_its_first_session_and_found_under_both_n
         [(sealed, 0xffff, none, &[1, 2][..]), (active, 0x7fff, &[0], none), (active, 0xffff, &[0], none)]
     );
     peer.send(open(2, "t")).await;
-    assert_eq!(update(&mut peer).await, told);
+    assert_eq!(update(&mut peer).await, received);
 }
 
 #[tokio::test]
-async fn a_watcher_hears_of_the_scalable_topics_that_have_its_properties() {
+async fn a_watcher_receives_the_scalable_topics_that_match_its_properties() {
     let bench = Bench::new().await;
     let name = |local: &str| format!("topic://public/default/{local}");
     let create = async |local: &str, team: &str| {
@@ -165,9 +166,9 @@ async fn a_watcher_hears_of_the_scalable_topics_that_have_its_properties() {
             (name(local).parse().expect("a topic name"), [("team".into(), team.into())]);
         controller::create(&bench.service, &topic, 1, properties.into()).await.expect("created");
     };
-    let told = async |peer: &mut Peer| match peer.receive().await {
+    let received = async |peer: &mut Peer| match peer.receive().await {
         Some(Command::WatchScalableTopicsUpdate(update)) => update,
-        other => panic!("instead of a list: {other:?}"),
+        other => panic!("expected a topic list, got {other:?}"),
     };
     create("a", "x").await;
     create("b", "y").await;
@@ -179,23 +180,23 @@ async fn a_watcher_hears_of_the_scalable_topics_that_have_its_properties() {
         ..Default::default()
     };
     peer.send(watch.clone()).await;
-    assert_eq!(told(&mut peer).await.snapshot.expect("a list").topics, [name("a")]);
+    assert_eq!(received(&mut peer).await.snapshot.expect("a list").topics, [name("a")]);
     create("c", "y").await;
     create("d", "x").await;
-    assert_eq!(told(&mut peer).await.diff.expect("a change").added, [name("d")]);
+    assert_eq!(received(&mut peer).await.diff.expect("a change").added, [name("d")]);
     bench
         .service
         .metadata
         .delete("/magnetar/scalable-topics/public/default/a", Expect::Any)
         .await
         .expect("deleted");
-    assert_eq!(told(&mut peer).await.diff.expect("a change").removed, [name("a")]);
+    assert_eq!(received(&mut peer).await.diff.expect("a change").removed, [name("a")]);
     peer.send(api::CommandWatchScalableTopics { namespace: "no/where".into(), ..watch }).await;
-    assert_eq!(told(&mut peer).await.error(), ServerError::TopicNotFound);
+    assert_eq!(received(&mut peer).await.error(), ServerError::TopicNotFound);
 }
 
 #[tokio::test]
-async fn only_a_broker_tells_layouts() {
+async fn only_a_broker_may_send_layouts() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     peer.send(api::CommandScalableTopicUpdate { session_id: 1, ..Default::default() }).await;
@@ -216,7 +217,7 @@ fn subscribe(consumer_id: u64, topic: &str, name: &str) -> api::CommandScalableT
 async fn response(peer: &mut Peer) -> api::CommandScalableTopicSubscribeResponse {
     match peer.receive().await {
         Some(Command::ScalableTopicSubscribeResponse(response)) => response,
-        other => panic!("instead of a response: {other:?}"),
+        other => panic!("expected a subscribe response, got {other:?}"),
     }
 }
 
@@ -224,7 +225,7 @@ fn ids(assignment: &api::ScalableConsumerAssignment) -> Vec<u64> {
     assignment.segments.iter().map(|segment| segment.segment_id).collect()
 }
 
-/// The segments of a new member.
+/// Joins a consumer group, and returns the new member's segment ids.
 async fn joined(peer: &mut Peer, request: api::CommandScalableTopicSubscribe) -> Vec<u64> {
     let request_id = request.request_id;
     peer.send(request).await;
@@ -233,14 +234,14 @@ async fn joined(peer: &mut Peer, request: api::CommandScalableTopicSubscribe) ->
     ids(&response.assignment.expect("an assignment"))
 }
 
-/// The segments of a member from now on.
+/// Receives an assignment update, and returns the member's new segment ids.
 async fn reassigned(peer: &mut Peer, consumer_id: u64) -> Vec<u64> {
     match peer.receive().await {
         Some(Command::ScalableTopicAssignmentUpdate(update)) => {
             assert_eq!(update.consumer_id, consumer_id);
             ids(&update.assignment)
         }
-        other => panic!("instead of an assignment: {other:?}"),
+        other => panic!("expected an assignment, got {other:?}"),
     }
 }
 
@@ -258,17 +259,17 @@ async fn consumers_of_a_group_share_the_partitions() {
 
     grow(&bench, "p", 4).await;
     assert_eq!(reassigned(&mut one, 1).await.len(), 2);
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..2 {
         match two.receive().await {
             Some(Command::ScalableTopicAssignmentUpdate(update)) => {
-                told.push((update.consumer_id, update.assignment.segments.len()));
+                received.push((update.consumer_id, update.assignment.segments.len()));
             }
-            other => panic!("instead of an assignment: {other:?}"),
+            other => panic!("expected an assignment, got {other:?}"),
         }
     }
-    told.sort_unstable();
-    assert_eq!(told, [(7, 2), (8, 4)]);
+    received.sort_unstable();
+    assert_eq!(received, [(7, 2), (8, 4)]);
 
     two.hang_up().await;
     assert_eq!(reassigned(&mut one, 1).await, [0, 1, 2, 3]);
@@ -279,11 +280,11 @@ async fn consumers_of_a_group_share_the_partitions() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), all_left).await.expect("nothing is left of them");
+    tokio::time::timeout(Duration::from_secs(30), all_left).await.expect("all members are removed before the timeout");
 }
 
 #[tokio::test]
-async fn members_that_cannot_be_are_refused_and_the_connection_lives_on() {
+async fn invalid_members_are_rejected_and_the_connection_stays_open() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     let cases = [
@@ -303,7 +304,7 @@ async fn members_that_cannot_be_are_refused_and_the_connection_lives_on() {
     }
     peer.send(subscribe(1_010, "t", "a")).await;
     assert_eq!(response(&mut peer).await.error(), ServerError::NotAllowedError);
-    // An id may be used again.
+    // An id may be reused at the limit.
     assert_eq!(joined(&mut peer, subscribe(10, "t10", "a")).await, [0]);
     peer.is_alive().await;
 }

@@ -1,4 +1,4 @@
-//! Clients that watch a namespace's topics.
+//! Tests the watchers of a namespace's topic list.
 
 use bytes::Bytes;
 use magnetar_common::layout;
@@ -30,7 +30,7 @@ async fn delete(bench: &Bench, topic: &str) {
     bench.service.metadata.delete(&key(topic), Expect::Any).await.expect("a delete");
 }
 
-/// What a new watcher finds, and its hash.
+/// Starts a watcher, and returns its initial topic list and that list's hash.
 async fn found(peer: &mut Peer, request: api::CommandWatchTopicList) -> (Vec<String>, String) {
     let id = request.watcher_id;
     peer.send(request).await;
@@ -39,14 +39,14 @@ async fn found(peer: &mut Peer, request: api::CommandWatchTopicList) -> (Vec<Str
             assert_eq!((found.request_id, found.watcher_id), (id, id));
             (found.topic, found.topics_hash)
         }
-        other => panic!("instead of the list: {other:?}"),
+        other => panic!("expected the topic list, got {other:?}"),
     }
 }
 
 async fn update(peer: &mut Peer) -> api::CommandWatchTopicUpdate {
     match peer.receive().await {
         Some(Command::WatchTopicUpdate(update)) => update,
-        other => panic!("instead of an update: {other:?}"),
+        other => panic!("expected an update, got {other:?}"),
     }
 }
 
@@ -55,7 +55,7 @@ fn named(topic: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_watcher_hears_of_topics_that_come_and_go() {
+async fn a_watcher_is_notified_of_created_and_deleted_topics() {
     let bench = Bench::new().await;
     create(&bench, "a1").await;
     create(&bench, "b").await;
@@ -67,14 +67,14 @@ async fn a_watcher_hears_of_topics_that_come_and_go() {
     assert_eq!(
         found(&mut peer, again).await,
         (Vec::new(), hash),
-        "a client that knows the list is not told it"
+        "the list is omitted if the client already has its hash"
     );
     peer.send(api::CommandWatchTopicListClose { request_id: 9, watcher_id: 8 }).await;
     assert_eq!(peer.receive().await, Some(api::CommandSuccess { request_id: 9, schema: None }.into()));
 
     create(&bench, "b2").await;
     create(&bench, "a2").await;
-    // A cursor of a topic is no topic.
+    // The key of a topic's cursor must not be reported as a topic.
     create(&bench, "a2/a3").await;
     let came = update(&mut peer).await;
     assert_eq!((came.watcher_id, came.new_topics, came.deleted_topics), (7, named("a2"), Vec::new()));
@@ -85,7 +85,7 @@ async fn a_watcher_hears_of_topics_that_come_and_go() {
 }
 
 #[tokio::test]
-async fn every_partition_of_a_new_topic_is_told_also_of_one_that_grows() {
+async fn every_partition_of_a_new_or_grown_topic_is_reported() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     assert!(found(&mut peer, watch(1, "public/default/p")).await.0.is_empty());
@@ -99,7 +99,7 @@ async fn every_partition_of_a_new_topic_is_told_also_of_one_that_grows() {
 }
 
 #[tokio::test]
-async fn watchers_that_cannot_be_are_refused_and_the_connection_lives_on() {
+async fn invalid_watchers_are_rejected_and_the_connection_stays_open() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     let cases = [
@@ -122,22 +122,22 @@ async fn watchers_that_cannot_be_are_refused_and_the_connection_lives_on() {
     peer.send(watch(110, "public/default/a")).await;
     let Some(Command::Error(error)) = peer.receive().await else { panic!("no ERROR") };
     assert_eq!((error.request_id, error.error()), (110, ServerError::NotAllowedError));
-    // An id may be used again.
+    // An id may be reused at the limit.
     found(&mut peer, watch(10, "public/default/a")).await;
     peer.is_alive().await;
 }
 
 #[tokio::test]
-async fn a_namespace_that_nobody_watches_any_more_is_let_go() {
+async fn the_feed_of_an_unwatched_namespace_is_released() {
     let bench = Bench::new().await;
     let mut peer = bench.connect().await;
     found(&mut peer, watch(1, "public/default/a")).await;
     assert_eq!(bench.service.feeds.count(), 1);
     peer.hang_up().await;
-    let let_go = async {
+    let released = async {
         while bench.service.feeds.count() > 0 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(30), let_go).await.expect("let go");
+    tokio::time::timeout(std::time::Duration::from_secs(30), released).await.expect("the namespace's feed is released before the timeout");
 }

@@ -1,12 +1,15 @@
-//! Rules for errors on the wire. Each error type has its own exhaustive mapping to a code, `server_error`.
+//! Adjusts error codes for the quirks of Pulsar clients. Each error type has its own exhaustive mapping to a
+//! code, `server_error`.
 //!
-//! Messages tell what to do. Those of errors that a client retries must not contain the protocol's error names in
-//! their joined form (`TopicNotFound` …): the Go client searches the text for them and would stop retrying.
+//! Error messages state what to do. The message of a retriable error must not contain the name of a protocol
+//! error code (`TopicNotFound` …), because the Go client searches the text for these names and would stop
+//! retrying.
 
 use magnetar_proto::pulsar::api::ServerError;
 
-/// ServiceNotReady as the answer to a lookup makes clients drop the connection with everything on it; MetadataError
-/// makes them repeat the lookup.
+/// Returns the error code to use in a lookup response. ServiceNotReady would make clients close the
+/// connection with all its producers and consumers, so it is replaced by MetadataError, which makes them
+/// retry the lookup.
 pub(crate) fn for_lookup(code: ServerError) -> ServerError {
     match code {
         ServerError::ServiceNotReady => ServerError::MetadataError,

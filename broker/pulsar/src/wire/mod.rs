@@ -1,4 +1,4 @@
-//! Translates the broker's errors and values into the protocol's, and back.
+//! Translates between the broker's errors and values and their representation in the Pulsar protocol.
 
 pub(crate) mod errors;
 pub(crate) mod refusal;

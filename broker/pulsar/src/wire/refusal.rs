@@ -1,4 +1,4 @@
-//! What a request is refused with: a wire code and a message.
+//! Defines the error that a request is rejected with, and maps the broker's error types to it.
 
 use magnetar_broker_core::access::Denied;
 use magnetar_broker_core::client::ClientError;
@@ -29,7 +29,7 @@ impl Refusal {
         Refusal::new(ServerError::ServiceNotReady, message)
     }
 
-    pub(crate) fn answer(self, request_id: u64) -> api::CommandError {
+    pub(crate) fn into_command(self, request_id: u64) -> api::CommandError {
         api::CommandError { request_id, error: self.code as i32, message: self.message }
     }
 }
@@ -107,7 +107,7 @@ impl From<ChangeError> for Refusal {
     fn from(error: ChangeError) -> Self {
         match error {
             ChangeError::Here(error) => error.into(),
-            ChangeError::Refused(ref answer) if matches!(answer.status, 405 | 412) => {
+            ChangeError::Refused(ref into_command) if matches!(into_command.status, 405 | 412) => {
                 Refusal::not_allowed(error.to_string())
             }
             _ => Refusal::not_ready(error.to_string()),

@@ -1,11 +1,12 @@
-//! Pulsar's ids and modes as those of topics, and back.
+//! Converts between the protocol's message ids and acknowledgements and the types of the topic crate.
 
 use magnetar_broker_topic::{Acked, Acks, StartPosition};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::command_ack::AckType;
 
-/// A position as clients see it. No batch index: they take one as belonging to a single message.
+/// Converts a position to a message id. The id has no batch index, because clients would interpret one as
+/// referring to a single message of the batch.
 pub(crate) fn message_id(position: Position, partition: Option<i32>) -> api::MessageIdData {
     api::MessageIdData {
         ledger_id: position.ledger_id.0,
@@ -15,14 +16,14 @@ pub(crate) fn message_id(position: Position, partition: Option<i32>) -> api::Mes
     }
 }
 
-/// `None` for an id that is no position.
+/// Converts a message id to a position. Returns `None` if its ledger id or entry id is negative.
 pub(crate) fn position(id: &api::MessageIdData) -> Option<Position> {
     let ledger_id = LedgerId::from_wire(id.ledger_id as i64)?;
     let entry_id = EntryId::from_wire(id.entry_id as i64)?;
     Some(Position { ledger_id, entry_id })
 }
 
-/// A chunked message starts at its first chunk.
+/// Converts a message id to a start position. A chunked message starts at its first chunk.
 pub(crate) fn start(id: &api::MessageIdData) -> StartPosition {
     let first = id.first_chunk_message_id.as_deref().unwrap_or(id);
     StartPosition::of_id(first.ledger_id.cast_signed(), first.entry_id.cast_signed(), ack_set(&id.ack_set))

@@ -1,4 +1,4 @@
-//! The client side of a protocol, as far as the cases need it.
+//! Defines the client side of a protocol, to the extent that the conformance cases need it.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::net::{ReadHalf, Stream};
@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use crate::service::Broker;
 
-/// A failure as the protocol's official clients understand it.
+/// A failure, classified as the protocol's official clients would interpret it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     Unauthenticated,
@@ -21,9 +21,10 @@ pub(super) enum Failure {
 
 pub(super) type Outcome<T = ()> = Result<T, Failure>;
 
-/// One connection, with at most one producer or one consumer. A topic is named `tenant/namespace/topic`.
+/// A test client on one connection, with at most one producer or one consumer. Topics are named
+/// `tenant/namespace/topic`.
 pub(super) trait Driver: Sized {
-    /// Returns the `host:port` of the protocol.
+    /// Returns the `host:port` on which the broker serves this protocol.
     fn address(broker: &Broker) -> String;
 
     fn new(wire: Wire) -> Self;
@@ -32,7 +33,7 @@ pub(super) trait Driver: Sized {
 
     async fn login(&mut self, token: &str) -> Outcome;
 
-    /// Does what the protocol requires before the first message.
+    /// Performs the steps that the protocol requires before the first message can be published.
     async fn open_producer(&mut self, _topic: &str) -> Outcome {
         Ok(())
     }
@@ -40,19 +41,20 @@ pub(super) trait Driver: Sized {
     /// Encodes a request that publishes one message. The payload is ASCII text.
     fn encode_publish(&mut self, topic: &str, payload: &str) -> Vec<u8>;
 
-    /// Reads the response to such a request.
+    /// Reads the response to a publish request.
     async fn receipt(&mut self) -> Outcome;
 
-    /// Begins to consume at the topic's first message.
+    /// Starts consuming at the topic's first message.
     async fn subscribe(&mut self, topic: &str) -> Outcome;
 
-    /// Makes the broker send what it has, in a protocol in which the client has to ask. Reads nothing.
+    /// Requests the available messages, for protocols in which the client must poll. Does not read the
+    /// response.
     fn request_messages(&mut self) {}
 
     /// Returns the payload of the next message.
     async fn receive(&mut self) -> Outcome<String>;
 
-    /// Resolves when the broker has ended a consumer's session.
+    /// Waits until the broker has ended the consumer's session.
     async fn ended(&mut self) {
         self.wire().closed().await;
     }
@@ -82,12 +84,12 @@ impl Wire {
         Self { reader, outgoing, buffer: BytesMut::new() }
     }
 
-    /// A closed connection shows at the next read.
+    /// Queues bytes for sending. If the connection is closed, the next read reports that.
     pub(super) fn send(&self, bytes: &[u8]) {
         let _ = self.outgoing.send(bytes.to_vec());
     }
 
-    /// Appends at least one byte to the buffer.
+    /// Reads at least one more byte into the buffer.
     pub(super) async fn fill(&mut self) -> Outcome {
         self.buffer.reserve(64 << 10);
         match self.reader.read_buf(&mut self.buffer).await {

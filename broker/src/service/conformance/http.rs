@@ -1,4 +1,5 @@
-//! The driver for HTTP. It publishes with the REST producer, and consumes by following a topic's messages.
+//! Implements the conformance driver for HTTP. It publishes with the REST producer, and consumes by following
+//! a topic's messages.
 
 use serde_json::{Value, json};
 
@@ -7,14 +8,14 @@ use crate::service::Broker;
 
 pub(super) struct Http {
     wire: Wire,
-    /// Sent with every request.
+    /// The bearer token that is sent with every request.
     token: Option<String>,
-    /// The part of a stream that was received and not yet parsed.
+    /// The bytes of a streamed response that were received but not yet parsed.
     streamed: Vec<u8>,
 }
 
 impl Http {
-    /// Makes a call whose response has a known length.
+    /// Sends a request and reads its response, which must have a content length.
     pub(super) async fn call(&mut self, method: &str, path: &str, body: Value) -> Outcome<Value> {
         self.wire.send(&self.encode(method, path, &body));
         self.response().await
@@ -36,7 +37,7 @@ impl Http {
         }
     }
 
-    /// Reads a response's head, and its body unless that is a stream.
+    /// Reads a response's headers, and its body unless the body is streamed.
     async fn response(&mut self) -> Outcome<Value> {
         let status_line = self.line().await?;
         let mut body_bytes = 0;
@@ -120,7 +121,7 @@ impl Driver for Http {
         }
     }
 
-    /// The last line of the stream states the reason.
+    /// Waits for the end of the stream, whose last line states the reason.
     async fn ended(&mut self) {
         while !self.streamed_line().await.expect("a line with the reason")["error"].is_string() {}
         assert_eq!(self.streamed_line().await, Err(Failure::Closed));

@@ -1,4 +1,4 @@
-//! The driver for Kafka's protocol. It uses the versions without tagged fields.
+//! Implements the conformance driver for the Kafka protocol. It uses the API versions without tagged fields.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use super::driver::{Driver, Failure, Outcome, Wire, text};
 use super::site::ACME;
 use crate::service::Broker;
 
-/// The bytes of a batch between its length and its first record.
+/// Number of bytes in a batch between its length field and its first record.
 const BATCH_HEADER_BYTES: usize = 49;
 
 pub(super) struct Kafka {
@@ -31,7 +31,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// Writes a list of one topic with partition 0, up to the partition's number.
+/// Writes a topic list with one topic and its partition 0, up to and including the partition number.
 fn put_partition(out: &mut Vec<u8>, topic: &str) {
     out.put_i32(1);
     put_string(out, topic);
@@ -118,7 +118,7 @@ impl Driver for Kafka {
         &mut self.wire
     }
 
-    /// Every client names the same namespace, whatever its grants are.
+    /// Logs in with SASL PLAIN. Every client names the same namespace, regardless of its permissions.
     async fn login(&mut self, token: &str) -> Outcome {
         self.wire.send(&request(Api::SaslHandshake, 1, |out| put_string(out, "PLAIN")));
         check(self.response().await?.get_i16())?;
@@ -154,7 +154,7 @@ impl Driver for Kafka {
             return;
         }
         self.wire.send(&request(Api::Fetch, 4, |out| {
-            // These are the replica id, the longest wait, the fewest bytes and the most bytes.
+            // These fields are the replica id, `max_wait_ms`, `min_bytes` and `max_bytes`.
             for number in [-1, 0, 0, i32::MAX] {
                 out.put_i32(number);
             }

@@ -1,4 +1,4 @@
-//! Cases about limits: connections, the time to log in, sizes, memory, rates and slow readers.
+//! Tests limits on connections, login time, sizes, memory and rates, and the handling of slow readers.
 
 use std::pin::pin;
 
@@ -6,22 +6,22 @@ use magnetar_common::net::ADMISSION_TIME;
 use serde_json::json;
 
 use super::driver::{Driver, Failure};
-use super::site::{ACME, BETA, Key, Site, settle, until};
+use super::site::{ACME, BETA, Key, TestBroker, settle, until};
 
-/// The memory for requests in the cases about it. One tenant's share is a quarter.
+/// The broker's request memory in the memory tests. One tenant's share is a quarter of it.
 const MEMORY_BYTES: usize = 8 << 20;
 const SHARE_BYTES: usize = MEMORY_BYTES / 4;
-/// Every protocol accepts a message of this size.
+/// A large message size that every protocol accepts.
 const LARGE_BYTES: usize = 900 << 10;
-/// This many large messages exceed the memory.
-const CROWD: usize = 12;
+/// A number of large messages that together exceed the request memory.
+const CLIENT_COUNT: usize = 12;
 
 fn payload(bytes: usize) -> String {
     "x".repeat(bytes)
 }
 
-async fn with_little_memory() -> Site {
-    let site = Site::start_with(|config| config.publish_buffer_bytes = 1 << 20).await;
+async fn with_little_memory() -> TestBroker {
+    let site = TestBroker::start_with(|config| config.publish_buffer_bytes = 1 << 20).await;
     site.broker.service().request_memory.set_limit(MEMORY_BYTES);
     site
 }
@@ -34,21 +34,22 @@ fn send_all_but_the_end(client: &mut impl Driver, topic: &str) -> u8 {
     end
 }
 
-/// The clock stands still, so no timeout can help the message.
-async fn assert_large_message_passes<D: Driver>(site: &Site, role: &str, topic: &str) {
+/// Checks that a large message can be published. The clock does not advance, so no timeout can free memory
+/// for it.
+async fn assert_large_message_passes<D: Driver>(site: &TestBroker, role: &str, topic: &str) {
     settle().await;
     assert_eq!(site.producer::<D>(role, topic).await.publish(topic, &payload(LARGE_BYTES)).await, Ok(()));
     assert!(site.charged() <= MEMORY_BYTES, "{} bytes are charged", site.charged());
 }
 
-async fn limit_acme_to_one_message_a_second(site: &Site) {
+async fn limit_acme_to_one_message_a_second(site: &TestBroker) {
     site.admin("PUT", "resourcegroups/tenant:acme", json!({ "publishRateInMsgs": 1 })).await;
     settle().await;
 }
 
 pub(super) async fn connections_above_the_limit_are_closed<D: Driver>() {
     const LIMIT: usize = 3;
-    let site = Site::start_with(|config| config.max_connections = LIMIT).await;
+    let site = TestBroker::start_with(|config| config.max_connections = LIMIT).await;
     let token = site.lasting_token("acme", Key::Permanent);
     settle().await;
     let mut clients = Vec::new();
@@ -63,7 +64,7 @@ pub(super) async fn connections_above_the_limit_are_closed<D: Driver>() {
 }
 
 pub(super) async fn a_client_that_does_not_log_in_in_time_is_closed<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let mut prompt: D = site.producer("acme", ACME).await;
     let mut late: D = site.connect().await;
     let request = late.encode_publish(ACME, "first");
@@ -75,7 +76,7 @@ pub(super) async fn a_client_that_does_not_log_in_in_time_is_closed<D: Driver>()
 }
 
 pub(super) async fn a_large_request_before_the_login_is_refused<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let mut client: D = site.connect().await;
     send_all_but_the_end(&mut client, ACME);
     client.wire().closed().await;
@@ -83,7 +84,7 @@ pub(super) async fn a_large_request_before_the_login_is_refused<D: Driver>() {
 }
 
 pub(super) async fn an_oversized_message_is_refused<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let oversized = payload(site.broker.service().config.max_message_bytes + (1 << 20));
     let outcome = site.producer::<D>("acme", ACME).await.publish(ACME, &oversized).await;
     assert!(matches!(outcome, Err(Failure::Closed | Failure::Other(_))), "{outcome:?}");
@@ -97,7 +98,7 @@ pub(super) async fn an_oversized_message_is_refused<D: Driver>() {
 pub(super) async fn an_announced_length_is_not_charged<D: Driver>() {
     let site = with_little_memory().await;
     let mut stalled = Vec::new();
-    for _ in 0..CROWD {
+    for _ in 0..CLIENT_COUNT {
         let mut client: D = site.producer("acme", ACME).await;
         let request = client.encode_publish(ACME, &payload(LARGE_BYTES));
         client.wire().send(&request[..1_000]);
@@ -111,7 +112,7 @@ pub(super) async fn an_announced_length_is_not_charged<D: Driver>() {
 pub(super) async fn stalled_requests_of_clients_without_grants_delay_no_tenant<D: Driver>() {
     let site = with_little_memory().await;
     let mut stalled = Vec::new();
-    for number in 0..CROWD {
+    for number in 0..CLIENT_COUNT {
         let mut client: D = site.client(&format!("nobody-{number}")).await;
         send_all_but_the_end(&mut client, ACME);
         stalled.push(client);
@@ -123,8 +124,8 @@ pub(super) async fn stalled_requests_of_clients_without_grants_delay_no_tenant<D
 pub(super) async fn stalled_requests_of_one_tenant_delay_no_other<D: Driver>() {
     let site = with_little_memory().await;
     let mut stalled = Vec::new();
-    for _ in 0..CROWD {
-        // Both tenants use the same role, so only the topics tell them apart.
+    for _ in 0..CLIENT_COUNT {
+        // Both tenants use the same role, so only the topics distinguish them.
         let mut client: D = site.producer("root", BETA).await;
         send_all_but_the_end(&mut client, BETA);
         stalled.push(client);
@@ -137,7 +138,7 @@ pub(super) async fn stalled_requests_of_one_tenant_delay_no_other<D: Driver>() {
 pub(super) async fn half_received_requests_that_exceed_the_memory_all_complete<D: Driver>() {
     let site = with_little_memory().await;
     let mut clients = Vec::new();
-    for _ in 0..CROWD {
+    for _ in 0..CLIENT_COUNT {
         clients.push(site.producer::<D>("acme", ACME).await);
     }
     let ends = Vec::from_iter(clients.iter_mut().map(|client| send_all_but_the_end(client, ACME)));
@@ -155,7 +156,7 @@ pub(super) async fn half_received_requests_that_exceed_the_memory_all_complete<D
 }
 
 pub(super) async fn a_publish_rate_throttles_only_its_tenant<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     limit_acme_to_one_message_a_second(&site).await;
     let mut throttled: D = site.producer("acme", ACME).await;
     let mut free: D = site.producer("beta", BETA).await;
@@ -181,7 +182,7 @@ pub(super) async fn throttled_requests_are_charged_and_delay_no_other_tenant<D: 
     let site = with_little_memory().await;
     limit_acme_to_one_message_a_second(&site).await;
     let mut throttled = Vec::new();
-    for _ in 0..CROWD {
+    for _ in 0..CLIENT_COUNT {
         throttled.push(site.producer::<D>("acme", ACME).await);
     }
     for client in &mut throttled {
@@ -202,7 +203,7 @@ pub(super) async fn a_throttled_topic_delays_no_other_topic_of_its_tenant<D: Dri
         .await;
     settle().await;
     let mut throttled = Vec::new();
-    for _ in 0..CROWD {
+    for _ in 0..CLIENT_COUNT {
         throttled.push(site.producer::<D>("root", ACME).await);
     }
     for client in &mut throttled {
@@ -215,11 +216,11 @@ pub(super) async fn a_throttled_topic_delays_no_other_topic_of_its_tenant<D: Dri
 }
 
 pub(super) async fn a_slow_reader_delays_nobody_and_loses_nothing<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let mut producer: D = site.producer("acme", ACME).await;
     let mut slow: D = site.consumer("acme", ACME).await;
     // Together the messages exceed what the network and the broker buffer for one reader.
-    let messages = Vec::from_iter((0..CROWD).map(|number| format!("{number}{}", payload(200 << 10))));
+    let messages = Vec::from_iter((0..CLIENT_COUNT).map(|number| format!("{number}{}", payload(200 << 10))));
     for message in &messages {
         assert_eq!(producer.publish(ACME, message).await, Ok(()));
     }

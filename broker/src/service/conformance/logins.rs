@@ -1,4 +1,4 @@
-//! Cases about credentials and grants.
+//! Tests authentication, the expiry of credentials, and permissions.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 
 use super::driver::{Driver, Failure, Outcome};
-use super::site::{ACME, BETA, Key, Site};
+use super::site::{ACME, BETA, Key, TestBroker};
 
-/// Returns a producer and a consumer of [`ACME`] through which a message has passed.
-async fn working_pair<D: Driver>(site: &Site, token: &str) -> (D, D) {
+/// Returns a producer and a consumer on [`ACME`], after checking that one message passes between them.
+async fn working_pair<D: Driver>(site: &TestBroker, token: &str) -> (D, D) {
     let mut producer: D = site.login(token).await.expect("a login");
     let mut consumer: D = site.login(token).await.expect("a login");
     assert_eq!(open_and_publish(&mut producer, ACME).await, Ok(()));
@@ -23,7 +23,8 @@ async fn open_and_publish(client: &mut impl Driver, topic: &str) -> Outcome {
     client.publish(topic, "first").await
 }
 
-/// Credentials are verified on another thread, so the outcome may take real time. The broker's clock stands still meanwhile.
+/// Checks that the broker ends both sessions. Credentials are verified on another thread, so this may take
+/// real time, during which the broker's clock does not advance.
 async fn assert_ended<D: Driver>(mut producer: D, mut consumer: D) {
     consumer.ended().await;
     loop {
@@ -34,7 +35,7 @@ async fn assert_ended<D: Driver>(mut producer: D, mut consumer: D) {
 }
 
 pub(super) async fn a_valid_login_can_publish_and_consume<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let (mut producer, mut consumer) =
         working_pair::<D>(&site, &site.lasting_token("acme", Key::Permanent)).await;
     site.pass_seconds(130).await;
@@ -43,8 +44,8 @@ pub(super) async fn a_valid_login_can_publish_and_consume<D: Driver>() {
     site.stop().await;
 }
 
-pub(super) async fn a_wrong_login_is_refused<D: Driver>() {
-    let site = Site::start().await;
+pub(super) async fn a_wrong_login_is_rejected<D: Driver>() {
+    let site = TestBroker::start().await;
     let unknown_key = site.lasting_token("acme", Key::Removable);
     let expired = site.token("acme", Key::Permanent, Duration::ZERO);
     site.remove_key();
@@ -59,7 +60,7 @@ pub(super) async fn a_wrong_login_is_refused<D: Driver>() {
 }
 
 pub(super) async fn a_role_without_a_grant_can_neither_publish_nor_consume<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let mut client: D = site.client("beta").await;
     assert_eq!(client.subscribe(ACME).await, Err(Failure::Forbidden));
     assert_eq!(open_and_publish(&mut client, ACME).await, Err(Failure::Forbidden));
@@ -68,7 +69,7 @@ pub(super) async fn a_role_without_a_grant_can_neither_publish_nor_consume<D: Dr
 }
 
 pub(super) async fn a_removed_key_ends_its_sessions_within_a_minute<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let (producer, consumer) = working_pair::<D>(&site, &site.lasting_token("acme", Key::Removable)).await;
     let mut bystander: D = site.producer("acme", ACME).await;
     site.remove_key();
@@ -79,7 +80,7 @@ pub(super) async fn a_removed_key_ends_its_sessions_within_a_minute<D: Driver>()
 }
 
 pub(super) async fn a_session_ends_when_its_token_expires<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let token = site.token("acme", Key::Permanent, Duration::from_secs(20));
     let (producer, consumer) = working_pair::<D>(&site, &token).await;
     site.pass_seconds(25).await;
@@ -88,7 +89,7 @@ pub(super) async fn a_session_ends_when_its_token_expires<D: Driver>() {
 }
 
 pub(super) async fn a_revoked_grant_stops_open_producers_and_consumers<D: Driver>() {
-    let site = Site::start().await;
+    let site = TestBroker::start().await;
     let (mut producer, mut consumer) =
         working_pair::<D>(&site, &site.lasting_token("acme", Key::Permanent)).await;
     let mut bystander: D = site.producer("root", ACME).await;
@@ -102,16 +103,16 @@ pub(super) async fn a_revoked_grant_stops_open_producers_and_consumers<D: Driver
     site.stop().await;
 }
 
-pub(super) async fn an_unreachable_key_provider_is_not_a_refusal<D: Driver>() {
+pub(super) async fn an_unreachable_key_provider_causes_a_retriable_error<D: Driver>() {
     // The provider closes every connection without a response.
     let provider = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/keys", provider.local_addr().expect("an address"));
     tokio::spawn(async move { while provider.accept().await.is_ok() {} });
-    let site = Site::start_with(|config| {
+    let site = TestBroker::start_with(|config| {
         config.auth.as_mut().and_then(|auth| auth.tokens.as_mut()).expect("tokens").key_set = Some(url);
     })
     .await;
-    // The header names RS256, so only the provider can tell whether this token is valid.
+    // The token's header names RS256, so only the provider's keys can verify it.
     let token = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhY21lIn0.c2ln";
     let failure = site.while_time_passes(site.login::<D>(token)).await.err();
     assert!(matches!(failure, Some(Failure::Retriable | Failure::Closed)), "{failure:?}");
@@ -119,13 +120,13 @@ pub(super) async fn an_unreachable_key_provider_is_not_a_refusal<D: Driver>() {
     site.stop().await;
 }
 
-pub(super) async fn an_unavailable_metadata_store_is_not_a_refusal<D: Driver>() {
-    let site = Site::start().await;
+pub(super) async fn an_unavailable_metadata_store_causes_a_retriable_error<D: Driver>() {
+    let site = TestBroker::start().await;
     let (mut producer, mut consumer) =
         working_pair::<D>(&site, &site.lasting_token("acme", Key::Permanent)).await;
     let mut newcomer: D = site.client("acme").await;
     site.store.set_available(false);
-    // This clears the cached grants.
+    // This clears the cached permissions.
     site.broker.service().policies.changes().note();
     site.pass_seconds(5).await;
     assert_eq!(open_and_publish(&mut newcomer, ACME).await, Err(Failure::Retriable));

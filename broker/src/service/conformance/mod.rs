@@ -1,7 +1,7 @@
-//! The conformance suite for sessions. Every case runs against every registered protocol, and against HTTP.
+//! Runs the session conformance suite. Every case runs against every registered protocol, and against HTTP.
 //!
-//! A new protocol implements [`driver::Driver`] and adds a line to the list below. The cases use only that trait, a whole broker
-//! on an in-memory network, and a clock that they move.
+//! A new protocol implements [`driver::Driver`] and adds a line to the list below. The cases use only that
+//! trait, a whole broker on an in-memory network, and a manual clock.
 
 mod driver;
 mod http;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use super::protocols;
 
-/// Each driver is listed under the name of its protocol.
+/// Generates a test module for each `protocol: driver` pair. The name must be the protocol's registered name.
 macro_rules! suite {
     ($($protocol:ident: $driver:ty,)*) => {
         const COVERED: &[&str] = &[$(stringify!($protocol)),*];
@@ -25,13 +25,13 @@ macro_rules! suite {
             $(mod $protocol {
                 cases! { $driver:
                     logins::a_valid_login_can_publish_and_consume,
-                    logins::a_wrong_login_is_refused,
+                    logins::a_wrong_login_is_rejected,
                     logins::a_role_without_a_grant_can_neither_publish_nor_consume,
                     logins::a_removed_key_ends_its_sessions_within_a_minute,
                     logins::a_session_ends_when_its_token_expires,
                     logins::a_revoked_grant_stops_open_producers_and_consumers,
-                    logins::an_unreachable_key_provider_is_not_a_refusal,
-                    logins::an_unavailable_metadata_store_is_not_a_refusal,
+                    logins::an_unreachable_key_provider_causes_a_retriable_error,
+                    logins::an_unavailable_metadata_store_causes_a_retriable_error,
                     limits::connections_above_the_limit_are_closed,
                     limits::a_client_that_does_not_log_in_in_time_is_closed,
                     limits::a_large_request_before_the_login_is_refused,

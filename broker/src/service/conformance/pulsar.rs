@@ -1,4 +1,4 @@
-//! The driver for Pulsar's binary protocol.
+//! Implements the conformance driver for Pulsar's binary protocol.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

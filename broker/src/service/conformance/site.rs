@@ -1,4 +1,5 @@
-//! A broker with tokens and two tenants. Its clock stands still until a case moves it; its bookie lives in real time.
+//! Provides a test broker with token authentication and two tenants. Its clock advances only when a case
+//! moves it; its bookie runs in real time.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -21,23 +22,23 @@ use super::unreliable_store::UnreliableStore;
 use crate::config::{BrokerConfig, KafkaConfig, KafkaPort};
 use crate::service::Broker;
 
-/// The role `acme` may produce to and consume from this topic.
+/// The topic on which the role `acme` may produce and consume.
 pub(super) const ACME: &str = "acme/shop/orders";
-/// The role `beta` may produce to and consume from this topic.
+/// The topic on which the role `beta` may produce and consume.
 pub(super) const BETA: &str = "beta/shop/orders";
 
-/// A case that runs for this long in real time has failed.
+/// Real-time timeout for one conformance case.
 const CASE_TIMEOUT: Duration = Duration::from_secs(60);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The broker accepts the tokens of two keys.
+/// One of the two keys whose tokens the broker accepts.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Key {
     Permanent,
     Removable,
 }
 
-pub(super) struct Site {
+pub(super) struct TestBroker {
     pub(super) broker: Broker,
     pub(super) store: Arc<UnreliableStore>,
     clock: Arc<ManualClock>,
@@ -49,10 +50,10 @@ pub(super) struct Site {
 pub(super) async fn within_timeout(case: impl Future<Output = ()>) {
     tokio::time::timeout(CASE_TIMEOUT, Box::pin(case))
         .await
-        .expect("the case waits for something that never comes");
+        .expect("the case completes before the timeout");
 }
 
-/// Lets the broker do everything that needs neither time nor another thread.
+/// Yields until the broker has done all work that needs neither a clock advance nor another thread.
 pub(super) async fn settle() {
     for _ in 0..50 {
         tokio::task::yield_now().await;
@@ -69,7 +70,7 @@ fn key_path(folder: &TempDir, key: Key) -> PathBuf {
     folder.path().join(format!("{key:?}.key"))
 }
 
-impl Site {
+impl TestBroker {
     pub(super) async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
@@ -114,7 +115,7 @@ impl Site {
         self.admin("PUT", &format!("persistent/{tenant}/shop/orders"), Value::Null).await;
     }
 
-    /// Makes a call as the superuser.
+    /// Calls the admin API as the superuser.
     pub(super) async fn admin(&self, method: &str, path: &str, body: Value) {
         let mut root: Http = self.client("root").await;
         root.call(method, &format!("/admin/v2/{path}"), body).await.expect(path);
@@ -161,7 +162,7 @@ impl Site {
         client
     }
 
-    /// Returns the bytes that are charged for requests.
+    /// Returns the number of bytes that are charged to the broker's request memory.
     pub(super) fn charged(&self) -> usize {
         self.broker.service().request_memory.used()
     }
@@ -174,7 +175,8 @@ impl Site {
         }
     }
 
-    /// Moves the clock until the work is done. The steps become rarer, so that a slow machine triggers no timeout of the broker.
+    /// Advances the clock until `work` completes. The real time between steps doubles, so that a slow machine
+    /// does not trigger the broker's timeouts.
     pub(super) async fn while_time_passes<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let mut real_time = Duration::from_millis(10);
@@ -204,7 +206,8 @@ fn config(secrets: Vec<PathBuf>) -> BrokerConfig {
         ensemble: 1,
         write_quorum: 1,
         ack_quorum: 1,
-        // The drivers answer no ping, and a connection that is closed for its silence would make a case pass.
+        // The drivers do not respond to pings, and a connection closed by the keep-alive check would make a
+        // case pass wrongly.
         keep_alive: 3_600 * SECOND,
         ..BrokerConfig::default()
     }

@@ -1,4 +1,4 @@
-//! A metadata store whose reads a test can make fail.
+//! Provides a metadata store whose reads a test can make fail.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,11 +1,11 @@
-//! No kind of request takes a namespace's groups above their memory limit.
+//! Tests that no kind of request takes a namespace's groups above their memory limit.
 
 use super::*;
 use crate::groups::headroom::NAMESPACE_BYTES_MAX;
 
 const LARGE: usize = 900 << 10;
 
-/// More requests of `LARGE` bytes than fit.
+/// A number of requests of `LARGE` bytes that together exceed the memory limit.
 const ATTEMPTS: usize = 30;
 
 impl World {

@@ -1,4 +1,4 @@
-//! Groups on a clock that the tests move.
+//! Tests groups with a simulated clock.
 
 mod memory;
 mod simulation;
@@ -55,7 +55,7 @@ impl World {
         self.table.out.answers.drain(..).for_each(|answer| answer());
     }
 
-    /// Only the timers that the table asks for run.
+    /// Advances the clock by `time`, and runs the timer only at the deadlines that the table requests.
     fn pass(&mut self, time: Duration) {
         let end = self.table.out.now + time;
         while self.table.out.now < end {
@@ -81,7 +81,7 @@ impl World {
         self.store();
     }
 
-    /// Keeps the last record of each key, unless that is a tombstone.
+    /// Compacts the log: keeps the last record of each key, unless that is a tombstone.
     fn compact(&mut self) {
         self.store();
         let mut seen = std::collections::HashSet::new();
@@ -90,7 +90,7 @@ impl World {
         self.log.reverse();
     }
 
-    /// Under its id if that is known; else it is the id that it gets.
+    /// Builds a join request. A known member rejoins as `id`; a new member sends no id and is assigned `id`.
     fn join_request(&self, id: &str, instance: Option<&str>) -> Join {
         let is_known =
             self.table.groups.get(&self.name).is_some_and(|group| group.classic.members.contains_key(id));
@@ -117,7 +117,7 @@ impl World {
         pending
     }
 
-    /// A leader gives each its own id as its share.
+    /// Sends SyncGroup. If the sender is the leader, each member's assignment is its own id.
     fn sync(&mut self, id: &str, generation: i32) -> Pending<Synced> {
         let assignments = ["a", "b"].map(|id| (id.to_owned(), Bytes::from(id))).into();
         let (reply, pending) = oneshot::channel();
@@ -130,13 +130,13 @@ impl World {
         pending
     }
 
-    /// Members `a` and `b` in generation 1.
+    /// Returns a stable group with the members `a` and `b` in generation 1.
     fn stable(instance_of_a: Option<&str>) -> World {
         let mut world = World::new();
         let _joins = [world.join_as("a", instance_of_a), world.join_as("b", None)];
         world.pass(QUIET);
         let mut follower = world.sync("b", 1);
-        assert!(follower.try_recv().is_err(), "it waits for the leader");
+        assert!(follower.try_recv().is_err(), "a follower's SyncGroup waits for the leader");
         world.sync("a", 1);
         assert_eq!(follower.try_recv().unwrap().unwrap().assignment, "b");
         world
@@ -146,7 +146,8 @@ impl World {
         self.table.heartbeat(&self.name, &who(id, generation)).map(drop)
     }
 
-    /// A member of the consumer protocol that reads two partitions. Gives its epoch, and its share if it is told.
+    /// Sends a ConsumerGroupHeartbeat for a member that subscribes to a topic with two partitions. Returns
+    /// the member's epoch, and its assignment if the response contains one.
     fn beat(&mut self, id: &str, epoch: i32, owned: &[i32]) -> Result<(i32, Option<Vec<i32>>), Code> {
         let beat = Beat {
             who: who(id, epoch),
@@ -162,7 +163,7 @@ impl World {
 }
 
 #[test]
-fn a_silent_member_is_removed_and_the_others_share_anew() {
+fn a_member_without_heartbeats_is_removed_and_the_others_rebalance() {
     let mut world = World::stable(None);
     world.pass(SESSION / 2);
     assert_eq!(world.heartbeat("b", 1), Ok(()));
@@ -180,7 +181,7 @@ fn a_silent_member_is_removed_and_the_others_share_anew() {
 }
 
 #[test]
-fn a_member_that_lives_and_does_not_join_is_left_out_in_the_end() {
+fn a_member_that_heartbeats_but_does_not_rejoin_is_removed_after_the_rebalance_timeout() {
     let mut world = World::stable(None);
     let [mut new, _old] = [world.join_as("c", None), world.join_as("b", None)];
     for _ in 0..6 {
@@ -192,7 +193,7 @@ fn a_member_that_lives_and_does_not_join_is_left_out_in_the_end() {
 }
 
 #[test]
-fn a_static_member_comes_back_without_a_rebalance_and_its_former_self_is_fenced() {
+fn a_static_member_rejoins_without_a_rebalance_and_its_old_id_is_fenced() {
     let mut world = World::stable(Some("i"));
     let joined = world.join_as("z", Some("i")).try_recv().unwrap().unwrap();
     assert_eq!((joined.generation, joined.skips_assignment), (1, true));
@@ -204,7 +205,7 @@ fn a_static_member_comes_back_without_a_rebalance_and_its_former_self_is_fenced(
 }
 
 #[test]
-fn offsets_outlive_their_coordinator_and_go_a_week_after_the_last_member() {
+fn offsets_survive_a_failover_and_expire_a_week_after_the_last_member_leaves() {
     let mut world = World::stable(None);
     assert_eq!(
         world.table.commit(&world.name, &who("", -1), vec![offset(0, 1, 0)]),
@@ -289,7 +290,7 @@ fn a_partition_has_one_owner_at_a_time() {
     assert_eq!(
         [world.beat("a", 1, &[0, 1]), world.beat("b", 2, &[])],
         [Ok((1, None)), Ok((2, None))],
-        "it has not let go"
+        "the previous owner has not released the partition"
     );
     assert_eq!(world.beat("a", 1, &[1]), Ok((2, None)));
     assert_eq!(world.beat("b", 2, &[]), Ok((2, Some(vec![0]))));
@@ -297,7 +298,7 @@ fn a_partition_has_one_owner_at_a_time() {
 }
 
 #[test]
-fn a_member_that_does_not_let_go_in_time_loses_everything() {
+fn a_member_that_does_not_release_revoked_partitions_in_time_is_removed() {
     let mut world = World::new();
     for (id, epoch) in [("a", 0), ("b", 0), ("a", 1)] {
         world.beat(id, epoch, &[]).unwrap();

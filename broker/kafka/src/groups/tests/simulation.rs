@@ -1,8 +1,8 @@
-//! Eager, cooperative and consumer-protocol clients in one group, under random schedules.
+//! Simulates eager, cooperative and consumer-protocol clients in one group, under random schedules.
 //!
-//! Clients start, leave and restart with another protocol. Responses are delayed or lost, the topic grows, and the coordinator dies,
-//! also in the middle of a write. No partition may be read by two clients, no running client may lose its membership, and in the
-//! end every partition must have a reader.
+//! Clients start, leave and restart with another protocol. Responses are delayed or lost, the topic grows,
+//! and the coordinator crashes, also in the middle of a write. No partition may be read by two clients, no
+//! running client may lose its membership, and in the end every partition must have a reader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::groups::embedded::{ClassicAssignment, ClassicSubscription, write_assi
 
 const SLOTS: usize = 5;
 
-/// The clients in the slots below this one are static members.
+/// Number of client slots, counted from slot 0, whose clients are static members.
 const STATIC_SLOTS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +35,12 @@ enum Event {
     Start(usize, Kind),
     Stop(usize),
     Disconnect(usize),
-    /// The clock moves on.
+    /// The clock advances.
     Wait,
     Grow,
     FailOver,
-    /// The coordinator dies during the client's request, with so many of its records written.
+    /// The coordinator crashes during the client's request. The second field selects how many of the
+    /// request's records were written.
     Crash(usize, usize),
 }
 
@@ -60,9 +61,10 @@ struct Client {
     who: Who,
     owned: Partitions,
     phase: Phase,
-    /// The next heartbeat of the consumer protocol repeats every field.
+    /// Whether the next ConsumerGroupHeartbeat repeats every field.
     sends_all: bool,
-    /// A classic group does not store a generation before it is stable, so a new coordinator may not know this client.
+    /// Whether a new coordinator may not know this client. A classic group does not store a generation until
+    /// it is stable.
     may_be_unknown: bool,
 }
 
@@ -274,7 +276,7 @@ impl Simulation {
         }
     }
 
-    /// Every client completes a request before the clock moves, so that no running client times out.
+    /// Advances the clock. Every client first completes a request, so that no running client times out.
     fn wait(&mut self) {
         for slot in (0..6).flat_map(|_| 0..SLOTS) {
             self.apply(Event::Step(slot));
@@ -282,7 +284,8 @@ impl Simulation {
         self.world.pass(Duration::from_secs(1));
     }
 
-    /// Only the leader of a classic group notices new partitions. Here every member rejoins, so the leader does too.
+    /// Adds a partition. In a classic group only the leader notices new partitions, so every member is made
+    /// to rejoin.
     fn grow(&mut self) {
         self.partitions += 1;
         if self.group().is_some_and(|group| group.consumers.is_none()) {

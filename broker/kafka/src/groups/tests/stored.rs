@@ -1,4 +1,4 @@
-//! The stored members of the consumer protocol, and the records that release 0b170d4 writes and reads.
+//! Tests the stored members of the consumer protocol, and compatibility with the records of release 0b170d4.
 
 use bytes::Buf;
 use magnetar_common::topic_name::TopicName;
@@ -13,7 +13,8 @@ const RELEASED_GROUP: (&[u8], &[u8]) = (
     b"\0\x03\0\x08consumer\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0",
 );
 
-/// Member `a` has partition 1 and was asked to release partition 0, for which `b` waits.
+/// Returns a group in which member `a` has partition 1 and was asked to release partition 0, for which `b`
+/// waits.
 fn during_a_revocation() -> World {
     let mut world = World::new();
     world.beat("a", 0, &[]).unwrap();

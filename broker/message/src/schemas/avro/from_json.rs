@@ -1,4 +1,4 @@
-//! JSON in Avro's binary encoding.
+//! Encodes a JSON value in Avro's binary encoding.
 
 use magnetar_common::text::from_hex;
 use prost::encoding::encode_varint;
@@ -7,10 +7,11 @@ use serde_json::{Map, Value};
 use super::parse::{Field, Id, Primitive, Schema, Type};
 use super::to_json::DEPTH_MAX;
 
-/// Values, and bytes of their texts and names: a schema may have thousands of symbols or branches for each.
+/// Maximum work for one value, counted as nested values plus the bytes of their strings and names. A schema
+/// may have thousands of symbols or branches to search for each value.
 const WORK_MAX: usize = 4_000_000;
 
-/// The error names the field that does not fit.
+/// Encodes a JSON value with an Avro schema. The error names the field that does not match the schema.
 pub(in crate::schemas) fn from_json(schema: &Schema, value: &Value) -> Result<Vec<u8>, String> {
     let mut writer = Writer { schema, out: Vec::new(), work: 0 };
     writer.value(schema.root, value, DEPTH_MAX)?;

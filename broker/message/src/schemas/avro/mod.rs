@@ -1,9 +1,9 @@
-//! Avro: parses schemas, and checks by Avro's rules of schema resolution whether one reads what another has
-//! written. Also turns values into plain JSON and back: bytes are hex, and a union of more than null and one type
-//! names its branch, as in `{"double": 1.5}`.
+//! Parses Avro schemas and checks their compatibility by Avro's rules of schema resolution. Also converts
+//! values to and from plain JSON: bytes are hex, and a union of more than null and one type names its branch,
+//! as in `{"double": 1.5}`.
 //!
-//! Not by the crate `apache-avro` (0.23): it refuses records of different names, and a type that one schema
-//! defines where the other refers to it by name. Pulsar accepts both.
+//! The crate `apache-avro` (0.23) is not used because it rejects records with different names, and a type
+//! that one schema defines where the other refers to it by name. Pulsar accepts both.
 
 mod from_json;
 mod normal;

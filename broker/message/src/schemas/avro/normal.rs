@@ -1,10 +1,12 @@
-//! One form for every way to write the same schema: tools order members, shorten names and indent as they like.
+//! Computes a canonical form of an Avro schema. Tools differ in how they order members, abbreviate names and
+//! indent.
 
 use serde_json::{Map, Value};
 
 use super::parse::{Primitive, full_name};
 
-/// Equal for schemas that mean the same: without documentation, with full names, and types in their shortest form.
+/// Returns the canonical form of a schema: without documentation, with full names, and with types in their
+/// shortest notation. Equivalent schemas have equal canonical forms.
 pub(in crate::schemas) fn normal(schema: &Value) -> Value {
     of_type(schema, "")
 }
@@ -42,7 +44,7 @@ fn of_object(object: &Map<String, Value>, namespace: &str) -> Value {
         }
     }
     match normal.get("type") {
-        // In braces for no reason.
+        // An object with only a `type` member is equivalent to that type.
         Some(of) if normal.len() == 1 => of_type(of, namespace),
         _ => Value::Object(normal),
     }
@@ -55,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ways_to_write_a_schema_are_one() {
+    fn equivalent_schemas_have_the_same_canonical_form() {
         let long = json!({
             "type": "record", "name": "R", "namespace": "n", "doc": "Of orders.",
             "fields": [
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_a_value_is_kept() {
+    fn differences_that_affect_values_are_preserved() {
         let field = |more: Value| json!({"type": "record", "name": "R", "fields": [more]});
         let plain = field(json!({"name": "a", "type": "int"}));
         let others = [

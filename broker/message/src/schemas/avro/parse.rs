@@ -1,13 +1,13 @@
-//! A schema's JSON as a graph of types: a reference by name is the type that it names.
+//! Parses the JSON of an Avro schema into a graph of types, in which references by name are resolved.
 
 use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-/// A type of a schema.
+/// The index of a type within its schema.
 pub(super) type Id = usize;
 
-/// Types in one schema: it comes from a client.
+/// Maximum number of types in one schema. Schemas come from clients, so their size must be bounded.
 const TYPES_MAX: usize = 20_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,13 +38,13 @@ impl Primitive {
     }
 }
 
-/// Names of a record, enum or fixed.
+/// The name and aliases of a record, enum or fixed type.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Names {
-    /// Without its namespace.
+    /// The name without its namespace.
     pub(super) simple: String,
     pub(super) full: String,
-    /// Full names.
+    /// The type's aliases, as full names.
     pub(super) aliases: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ pub(super) enum Type {
     Array(Id),
     Map(Id),
     Union(Vec<Id>),
-    /// With its symbols.
+    /// An enum type, with its names and its symbols.
     Enum(Names, Vec<String>),
     Fixed {
         names: Names,
@@ -74,7 +74,7 @@ pub(super) enum Type {
     },
 }
 
-/// A parsed schema.
+/// A parsed Avro schema.
 #[derive(Debug)]
 pub(in crate::schemas) struct Schema {
     types: Vec<Type>,
@@ -82,7 +82,7 @@ pub(in crate::schemas) struct Schema {
 }
 
 impl Schema {
-    /// Reads the JSON of a schema; the error says what is wrong with it.
+    /// Parses the JSON of an Avro schema.
     pub(in crate::schemas) fn parse(text: &[u8]) -> Result<Schema, String> {
         let json = read_json(text)?;
         let mut parser = Parser::default();
@@ -90,7 +90,8 @@ impl Schema {
         Ok(Schema { types: parser.types, root })
     }
 
-    /// Checks that the schema is well-formed. A schema that has only too many types for [`Self::parse`] passes.
+    /// Checks that the schema is well-formed. A schema whose only fault is having too many types for
+    /// [`Self::parse`] is accepted.
     pub(in crate::schemas) fn check(text: &[u8]) -> Result<(), String> {
         let json = read_json(text)?;
         let mut parser = Parser::default();
@@ -100,7 +101,8 @@ impl Schema {
         }
     }
 
-    /// Whether a value does not show which branch of this union it is of.
+    /// Returns whether a JSON value of this union must name its branch, because the union has more than null
+    /// and one other type.
     pub(super) fn is_ambiguous(&self, branches: &[Id]) -> bool {
         branches.len() > 2 || branches.iter().filter(|branch| !self.is_null(**branch)).count() > 1
     }
@@ -109,7 +111,7 @@ impl Schema {
         matches!(self.get(id), Type::Primitive(Primitive::Null))
     }
 
-    /// As Avro's JSON encoding names a branch of a union.
+    /// Returns the name that Avro's JSON encoding uses for this type as a branch of a union.
     pub(super) fn name(&self, id: Id) -> String {
         match self.get(id) {
             Type::Primitive(primitive) => format!("{primitive:?}").to_lowercase(),
@@ -134,9 +136,10 @@ fn read_json(text: &[u8]) -> Result<Value, String> {
 #[derive(Default)]
 struct Parser<'a> {
     types: Vec<Type>,
-    /// By full name.
+    /// The ids of the named types, by full name.
     named: HashMap<String, Id>,
-    /// The JSON of each named type that is defined so far. A name may be used before its definition, as in Avro 1.12.
+    /// The JSON of each named type that has been defined so far. A name may be used before its definition, as
+    /// in Avro 1.12.
     definitions: HashMap<Id, &'a Map<String, Value>>,
 }
 
@@ -168,7 +171,7 @@ impl<'a> Parser<'a> {
             }
             Value::Object(object) => match object.get("type") {
                 Some(Value::String(kind)) => self.complex(kind, object, namespace),
-                // A type in braces, as some tools write it.
+                // Some tools wrap a type in an extra object.
                 Some(nested) => self.parse(nested, namespace),
                 None => Err("a type without \"type\"".into()),
             },
@@ -187,7 +190,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Returns the id of a named type. Its place holds a null type until the definition is parsed.
+    /// Returns the id of a named type, and allocates it if needed. The slot holds a null type until the
+    /// definition is parsed.
     fn reserve(&mut self, full_name: String) -> Result<Id, String> {
         if let Some(id) = self.named.get(&full_name) {
             return Ok(*id);
@@ -208,12 +212,13 @@ impl<'a> Parser<'a> {
                 self.push(Type::Map(values))
             }
             "enum" | "fixed" | "record" | "error" => self.define(kind, object, namespace),
-            // A logical type is what it is stored as.
+            // A logical type is treated as its underlying type.
             name => self.named(name, namespace),
         }
     }
 
-    /// A named type is known before its fields are parsed, which may be of its own type. Its definition may be repeated unchanged.
+    /// Parses the definition of a named type. The name is registered before the fields are parsed, so that a
+    /// record can refer to itself. An identical definition may be repeated.
     fn define(&mut self, kind: &str, object: &'a Map<String, Value>, namespace: &str) -> Result<Id, String> {
         let names = names(object, namespace)?;
         let id = self.reserve(names.full.clone())?;

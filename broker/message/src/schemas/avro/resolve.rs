@@ -1,10 +1,12 @@
-//! Avro's schema resolution: can every value written with one schema be read with another?
+//! Implements Avro's schema resolution, which decides whether every value written with one schema can be read
+//! with another.
 
 use std::collections::HashSet;
 
 use super::parse::{Field, Id, Names, Primitive, Schema, Type};
 
-/// Whether values written with `writer` can be read with `reader`. The error names the place and the reason.
+/// Checks that values written with `writer` can be read with `reader`. The error names the field and the
+/// reason.
 pub(in crate::schemas) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), String> {
     Resolution { reader, writer, seen: HashSet::new() }.check(reader.root, writer.root)
 }
@@ -12,7 +14,8 @@ pub(in crate::schemas) fn can_read(reader: &Schema, writer: &Schema) -> Result<(
 struct Resolution<'a> {
     reader: &'a Schema,
     writer: &'a Schema,
-    /// Pairs that are compatible if the rest is: types may refer to themselves.
+    /// The pairs of reader and writer types that have been visited and are assumed compatible. This ends the
+    /// recursion for types that refer to themselves.
     seen: HashSet<(Id, Id)>,
 }
 
@@ -23,7 +26,7 @@ impl Resolution<'_> {
         }
         let checked = self.check_types(reader, writer);
         if checked.is_err() {
-            // Another branch of a union must not find it here as good.
+            // The failed pair is removed, so that another branch of a union does not treat it as compatible.
             self.seen.remove(&(reader, writer));
         }
         checked
@@ -40,7 +43,8 @@ impl Resolution<'_> {
                     }
                     _ => false,
                 };
-                // The type of the same name is meant, even if a record beside it would fit as well.
+                // The branch with the writer's name takes precedence, even if another record in the union
+                // would match too.
                 if let Some(branch) = branches.iter().find(is_namesake) {
                     return self.check(*branch, writer);
                 }
@@ -54,7 +58,8 @@ impl Resolution<'_> {
             (Type::Map(read), Type::Map(written)) => {
                 self.check(*read, *written).map_err(|reason| format!("values: {reason}"))
             }
-            // Symbols do not count: one that the reader lacks matters to the values that have it, not to the schema.
+            // Symbols are not compared. A symbol that the reader does not know affects only the values that
+            // use it.
             (Type::Enum(read, _), Type::Enum(written, _)) => same_name(read, written),
             (Type::Fixed { names: read, size }, Type::Fixed { names: written, size: other }) => {
                 same_name(read, written)?;
@@ -63,7 +68,7 @@ impl Resolution<'_> {
                     false => Err(format!("fixed {} has {size} bytes instead of {other}", read.full)),
                 }
             }
-            // Nor do names of records: each program calls its class as it likes.
+            // Record names are not compared, because each application may name its class differently.
             (Type::Record { fields, .. }, Type::Record { fields: there, .. }) => {
                 fields.iter().try_for_each(|field| self.check_field(field, there))
             }
@@ -83,7 +88,8 @@ impl Resolution<'_> {
     }
 }
 
-/// Namespaces do not count, as in Avro's own check.
+/// Checks that two named types have the same name, or that the reader has the writer's name as an alias.
+/// Namespaces are ignored, as in Avro's own check.
 fn same_name(reader: &Names, writer: &Names) -> Result<(), String> {
     match reader.simple == writer.simple || reader.aliases.contains(&writer.full) {
         true => Ok(()),
@@ -140,7 +146,7 @@ mod tests {
     const A: &str = r#"{"name":"a","type":"int"}"#;
 
     #[test]
-    fn numbers_widen_and_text_and_bytes_are_each_other() {
+    fn numbers_are_promoted_and_string_and_bytes_are_interchangeable() {
         let names = ["int", "long", "float", "double", "string", "bytes", "boolean", "null"];
         let yes = [
             ("long", "int"),
@@ -162,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_may_come_with_a_default_and_go_at_any_time() {
+    fn a_field_may_be_added_with_a_default_and_may_always_be_removed() {
         let with = |more: &str| record(&format!("{A},{more}"));
         let plain = with(r#"{"name":"b","type":"string"}"#);
         let defaulted = with(r#"{"name":"b","type":"string","default":""}"#);
@@ -200,18 +206,18 @@ mod tests {
     }
 
     #[test]
-    fn records_are_told_apart_by_name_only_within_a_union() {
+    fn record_names_matter_only_within_a_union() {
         assert_eq!(reads(&record(A).replace(r#""R""#, r#""S""#), &record(A)), Ok(()));
         let named =
             |name: &str, fields: &str| format!(r#"{{"type":"record","name":"{name}","fields":[{fields}]}}"#);
         let union = |fields: &str| format!("[{},{}]", named("Any", ""), named("R", fields));
         assert_eq!(reads(&union(A), &named("R", A)), Ok(()));
-        assert!(reads(&union(A), &named("R", "")).is_err(), "Any is not meant");
+        assert!(reads(&union(A), &named("R", "")).is_err(), "the branch named Any must not be selected");
         assert_eq!(reads(&union(A), &named("S", A)), Ok(()));
     }
 
     #[test]
-    fn a_type_that_refers_to_itself_ends() {
+    fn the_check_of_a_recursive_type_terminates() {
         let list = |of: &str| {
             record(&format!(r#"{{"name":"v","type":"{of}"}},{{"name":"next","type":["null","R"]}}"#))
         };
@@ -233,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn logical_types_are_what_they_are_stored_as() {
+    fn logical_types_resolve_as_their_underlying_types() {
         let stamp = r#"{"type":"long","logicalType":"timestamp-millis"}"#;
         assert_eq!(reads(stamp, r#""int""#), Ok(()));
         let array = |items: &str| format!(r#"{{"type":"array","items":{items}}}"#);
@@ -242,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schema_is_refused_with_a_reason() {
+    fn an_invalid_schema_is_rejected_with_a_reason() {
         let bad =
             ["", "{", "5", r#""unknown""#, r#"{"type":"record","name":"R"}"#, r#"{"type":"array"}"#, "{}"];
         for text in bad {

@@ -1,4 +1,5 @@
-//! A value in Avro's binary encoding as JSON. Schema and bytes come from clients: every step writes, and the output is bounded.
+//! Decodes a value from Avro's binary encoding to JSON. The schema and the bytes come from clients, so the
+//! work must be bounded: every step writes output, and the output size is limited.
 
 use std::io::Write;
 
@@ -8,10 +9,11 @@ use serde::Serialize;
 
 use super::parse::{Id, Primitive, Schema, Type};
 
-/// Records may hold themselves.
+/// Maximum nesting depth of a value. A record type may contain itself.
 pub(super) const DEPTH_MAX: u32 = 100;
 
-/// `None`: the bytes are not exactly one value of the schema, or `out` is full.
+/// Writes an Avro value as JSON. Returns `None` if the bytes are not exactly one value of the schema, or if
+/// `out` is full.
 pub(in crate::schemas) fn to_json(schema: &Schema, bytes: &[u8], out: &mut dyn Write) -> Option<()> {
     let mut reader = Reader { schema, rest: bytes, out };
     reader.value(schema.root, DEPTH_MAX)?;
@@ -75,7 +77,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// JSON has no NaN and no infinity: they become text.
+    /// Writes a floating-point number. NaN and infinity are written as strings, because JSON cannot represent
+    /// them.
     fn float(&mut self, number: impl Serialize + Into<f64> + Copy) -> Option<()> {
         if number.into().is_finite() { self.write(number) } else { self.write(number.into().to_string()) }
     }
@@ -87,7 +90,7 @@ impl<'a> Reader<'a> {
             let count = self.long()?;
             match count {
                 0 => return self.mark(close),
-                // The block's size follows.
+                // A negative count is followed by the block's size in bytes, which is skipped.
                 ..0 => _ = self.long()?,
                 1.. => {}
             }
