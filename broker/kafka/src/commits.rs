@@ -18,19 +18,19 @@ use magnetar_proto::kafka::messages::offset_fetch_request::OffsetFetchRequestDat
 use magnetar_proto::kafka::messages::offset_fetch_response::*;
 use magnetar_proto::kafka::{Code, Text, text};
 
-use super::context::{Context, RECENT, Use};
-use super::refusal::{Refusal, TRY_AGAIN, told};
-use crate::group_requests::{non_empty, who};
-use crate::groups::{Committed, Coordinator, GroupName, Partition, Who};
+use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
+use super::error::{KafkaError, RETRIABLE, error_fields};
+use crate::group_requests::{identity, non_empty};
+use crate::groups::{CommittedOffset, Coordinator, GroupName, MemberIdentity, Partition};
 
 /// Maximum size of the metadata string of a committed offset. Kafka has the same limit.
 const METADATA_BYTES_MAX: usize = 4_096;
 
 /// The partition numbers in a request, grouped by topic name.
-type Asked = Vec<(Text, Vec<i32>)>;
+type RequestedPartitions = Vec<(Text, Vec<i32>)>;
 
 /// Counts the groups and partitions in an OffsetFetch request, for the limit on the size of a request.
-pub(super) fn named(request: &OffsetFetchRequestData) -> usize {
+pub(super) fn count_items(request: &OffsetFetchRequestData) -> usize {
     let of_one = request.topics.iter().flatten().map(|topic| &topic.partition_indexes);
     let of_groups = request
         .groups
@@ -40,8 +40,8 @@ pub(super) fn named(request: &OffsetFetchRequestData) -> usize {
     request.groups.len() + of_one.chain(of_groups).map(|numbers| numbers.len().max(1)).sum::<usize>()
 }
 
-fn code(refusal: Refusal) -> Code {
-    refusal.again_as(Code::CoordinatorLoadInProgress).code
+fn code(error: KafkaError) -> Code {
+    error.with_retriable_code(Code::CoordinatorLoadInProgress).code
 }
 
 impl Context {
@@ -58,35 +58,35 @@ impl Context {
         let throttled = async {
             let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
             coordinator.throttle().await?;
-            Ok::<_, Refusal>((coordinator, group))
+            Ok::<_, KafkaError>((coordinator, group))
         };
         let found = throttled.await;
         for topic in request.topics {
             let mut partitions = Vec::new();
-            for asked in &topic.partitions {
+            for requested in &topic.partitions {
                 let checked = match &found {
                     Ok((coordinator, _)) => self
-                        .committed(coordinator, topic.name.as_str(), asked, expires_ms)
+                        .committed(coordinator, topic.name.as_str(), requested, expires_ms)
                         .await
                         .map(|offset| offsets.push(offset)),
-                    Err(refusal) => Err(refusal.clone()),
+                    Err(error) => Err(error.clone()),
                 };
                 let error_code = checked.map_or_else(code, |()| Code::None).code();
                 partitions.push(OffsetCommitResponsePartition {
-                    partition_index: asked.partition_index,
+                    partition_index: requested.partition_index,
                     error_code,
                     ..Default::default()
                 });
             }
             topics.push(OffsetCommitResponseTopic { name: topic.name, partitions, ..Default::default() });
         }
-        let who = who(
+        let identity = identity(
             &request.member_id,
             request.group_instance_id.as_ref(),
             request.generation_id_or_member_epoch,
         );
         if let Ok((coordinator, group)) = found
-            && let Err(refused) = self.commit(&coordinator, group, who, offsets).await
+            && let Err(refused) = self.commit(&coordinator, group, identity, offsets).await
         {
             let taken = topics
                 .iter_mut()
@@ -101,34 +101,36 @@ impl Context {
         &self,
         coordinator: &Coordinator,
         group: GroupName,
-        who: Who,
-        offsets: Vec<(Partition, Committed)>,
+        identity: MemberIdentity,
+        offsets: Vec<(Partition, CommittedOffset)>,
     ) -> Result<(), Code> {
-        let Some(first) = coordinator.commit(group.clone(), who.clone(), offsets, None).await? else {
+        let Some(first) = coordinator.commit(group.clone(), identity.clone(), offsets, None).await? else {
             return Ok(());
         };
         let admission = self.admit_offsets(coordinator, &group, first.topics).await.map_err(code)?;
-        coordinator.commit(group, who, first.offsets, Some(admission)).await.map(drop)
+        coordinator.commit(group, identity, first.offsets, Some(admission)).await.map(drop)
     }
 
     async fn committed(
         &self,
         coordinator: &Coordinator,
         name: &str,
-        asked: &OffsetCommitRequestPartition,
+        requested: &OffsetCommitRequestPartition,
         expires_ms: Option<u64>,
-    ) -> Result<(Partition, Committed), Refusal> {
-        let age_max = RECENT.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
-        let (topic, _) = self.partition_within(name, asked.partition_index, Use::Consume, age_max).await?;
-        let metadata = asked.committed_metadata.as_ref().map_or("", Text::as_str);
+    ) -> Result<(Partition, CommittedOffset), KafkaError> {
+        let age_max =
+            DESCRIPTION_AGE_MAX.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
+        let (topic, _) =
+            self.partition_within(name, requested.partition_index, Operation::Consume, age_max).await?;
+        let metadata = requested.committed_metadata.as_ref().map_or("", Text::as_str);
         if metadata.len() > METADATA_BYTES_MAX {
             return Err(Code::OffsetMetadataTooLarge.into());
         }
         let (offset, leader_epoch, at_ms) =
-            (asked.committed_offset, asked.committed_leader_epoch, self.service.clock.unix_ms());
+            (requested.committed_offset, requested.committed_leader_epoch, self.service.clock.unix_ms());
         Ok((
-            (topic.name, asked.partition_index),
-            Committed {
+            (topic.name, requested.partition_index),
+            CommittedOffset {
                 offset,
                 leader_epoch,
                 metadata: metadata.into(),
@@ -149,14 +151,14 @@ impl Context {
         if header.version >= 8 {
             let (mut groups, mut seen) = (Vec::new(), HashSet::new());
             for group in request.groups {
-                let asked = group.topics.map(|topics| {
+                let requested = group.topics.map(|topics| {
                     topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
                 });
                 // All offsets of a group are returned only once. Otherwise a small request that repeats the
                 // group could cause a huge response.
-                if asked.is_some() || seen.insert(group.group_id.clone()) {
-                    let found = self.offsets(group.group_id.as_str(), asked).await;
-                    let error_code = told(&found).0;
+                if requested.is_some() || seen.insert(group.group_id.clone()) {
+                    let found = self.offsets(group.group_id.as_str(), requested).await;
+                    let error_code = error_fields(&found).0;
                     groups.push(OffsetFetchResponseGroup {
                         group_id: group.group_id,
                         error_code,
@@ -167,16 +169,16 @@ impl Context {
             }
             return OffsetFetchResponseData { groups, ..Default::default() };
         }
-        let asked: Option<Asked> = request
+        let requested: Option<RequestedPartitions> = request
             .topics
             .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-        let found = self.offsets(request.group_id.as_str(), asked.clone()).await;
-        let error_code = told(&found).0;
+        let found = self.offsets(request.group_id.as_str(), requested.clone()).await;
+        let error_code = error_fields(&found).0;
         // Version 1 has no top-level error code, so the error is also reported for each partition.
         let refused = |(name, numbers): (Text, Vec<i32>)| {
             topic_of(name, numbers.into_iter().map(|number| partition_of(number, error_code, None)))
         };
-        let found = found.unwrap_or_else(|_| asked.into_iter().flatten().map(refused).collect());
+        let found = found.unwrap_or_else(|_| requested.into_iter().flatten().map(refused).collect());
         let partition = |newer: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
             partition_index: newer.partition_index,
             committed_offset: newer.committed_offset,
@@ -198,31 +200,32 @@ impl Context {
     async fn offsets(
         &self,
         group: &str,
-        asked: Option<Asked>,
-    ) -> Result<Vec<OffsetFetchResponseTopics>, Refusal> {
+        requested: Option<RequestedPartitions>,
+    ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
         let (coordinator, group) = self.coordinator(group).await?;
-        let (offsets, is_all) = (coordinator.offsets(group).await?, asked.is_none());
-        let asked = asked.unwrap_or_else(|| {
+        let (offsets, is_all) = (coordinator.offsets(group).await?, requested.is_none());
+        let requested = requested.unwrap_or_else(|| {
             let mut all = BTreeMap::<_, Vec<_>>::new();
             offsets
                 .keys()
-                .for_each(|(topic, number)| all.entry(self.spelled(topic)).or_default().push(*number));
+                .for_each(|(topic, number)| all.entry(self.short_name(topic)).or_default().push(*number));
             all.into_iter().map(|(name, numbers)| (text(name), numbers)).collect()
         });
         let mut topics = Vec::new();
-        for (name, numbers) in asked {
-            let (topic, refused) = match self.described(name.as_str(), Use::See, RECENT).await {
-                Ok(topic) => (Some(topic), Code::None),
-                // The client must retry. A response without an offset would make the consumer reset to the
-                // start or the end of the partition.
-                Err(Refusal { code: TRY_AGAIN | Code::UnknownServerError, .. }) => {
-                    return Err(Code::CoordinatorLoadInProgress.into());
-                }
-                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {
-                    (None, Code::TopicAuthorizationFailed)
-                }
-                Err(_) => (None, Code::None),
-            };
+        for (name, numbers) in requested {
+            let (topic, refused) =
+                match self.described(name.as_str(), Operation::Describe, DESCRIPTION_AGE_MAX).await {
+                    Ok(topic) => (Some(topic), Code::None),
+                    // The client must retry. A response without an offset would make the consumer reset to the
+                    // start or the end of the partition.
+                    Err(KafkaError { code: RETRIABLE | Code::UnknownServerError, .. }) => {
+                        return Err(Code::CoordinatorLoadInProgress.into());
+                    }
+                    Err(KafkaError { code: Code::TopicAuthorizationFailed, .. }) => {
+                        (None, Code::TopicAuthorizationFailed)
+                    }
+                    Err(_) => (None, Code::None),
+                };
             let committed = |number| {
                 let topic = topic.as_ref()?;
                 offsets.get(&(topic.name.clone(), number)).filter(|committed| committed.topic_id == topic.id)
@@ -249,7 +252,10 @@ impl Context {
             let mut topics = Vec::new();
             for topic in &request.topics {
                 let numbers = || topic.partitions.iter().map(|partition| partition.partition_index);
-                let codes = match self.described(topic.name.as_str(), Use::Consume, RECENT).await {
+                let codes = match self
+                    .described(topic.name.as_str(), Operation::Consume, DESCRIPTION_AGE_MAX)
+                    .await
+                {
                     Ok(found) => {
                         coordinator
                             .delete_offsets(
@@ -258,7 +264,7 @@ impl Context {
                             )
                             .await?
                     }
-                    Err(refusal) => vec![code(refusal); topic.partitions.len()],
+                    Err(error) => vec![code(error); topic.partitions.len()],
                 };
                 let partitions =
                     numbers().zip(codes).map(|(partition_index, code)| OffsetDeleteResponsePartition {
@@ -276,7 +282,7 @@ impl Context {
         };
         let deleted = self.audited("OffsetDelete", request.group_id.as_str(), delete).await;
         OffsetDeleteResponseData {
-            error_code: told(&deleted).0,
+            error_code: error_fields(&deleted).0,
             topics: deleted.unwrap_or_default(),
             ..Default::default()
         }
@@ -293,7 +299,7 @@ fn topic_of(
 fn partition_of(
     partition_index: i32,
     error_code: i16,
-    committed: Option<&Committed>,
+    committed: Option<&CommittedOffset>,
 ) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,

@@ -19,9 +19,9 @@ use magnetar_proto::kafka::messages::{
 use magnetar_proto::kafka::{Code, text};
 use serde_json::{Map, Value};
 
-use super::context::{Context, RECENT, Use};
-use super::refusal::{Refusal, told};
-use super::settings::{self, Configs, ForProducers, InForce, KNOWN, Kind};
+use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
+use super::error::{KafkaError, error_fields};
+use super::settings::{self, Configs, EffectiveConfigs, KNOWN_SETTINGS, Kind, ProduceSettings};
 
 /// Kafka's resource type codes for a topic and a broker.
 const TOPIC: i8 = 2;
@@ -29,9 +29,9 @@ const BROKER: i8 = 4;
 
 /// Kafka's `config_source` codes, which state whether a value comes from the topic, the broker or the
 /// default.
-const OF_TOPIC: i8 = 1;
-const OF_BROKER: i8 = 4;
-const DEFAULT: i8 = 5;
+const SOURCE_TOPIC: i8 = 1;
+const SOURCE_BROKER: i8 = 4;
+const SOURCE_DEFAULT: i8 = 5;
 
 /// Kafka's operation codes in IncrementalAlterConfigs.
 const SET: i8 = 0;
@@ -47,7 +47,7 @@ pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
     let row = |(Setting { name, default }, kind): (Setting, Kind)| DescribeConfigsResourceResult {
         name: text(name),
         value: Some(text(configs.get(name).map_or(default, String::as_str))),
-        config_source: if configs.contains_key(name) { OF_TOPIC } else { DEFAULT },
+        config_source: if configs.contains_key(name) { SOURCE_TOPIC } else { SOURCE_DEFAULT },
         config_type: match kind {
             Kind::Flag => 1,
             Kind::OneOf(_) => 2,
@@ -58,13 +58,13 @@ pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
         },
         ..Default::default()
     };
-    KNOWN.map(row).into()
+    KNOWN_SETTINGS.map(row).into()
 }
 
 impl Context {
-    pub(super) async fn for_producers(&self, topic: &TopicName) -> Result<ForProducers, StoreError> {
+    pub(super) async fn produce_settings(&self, topic: &TopicName) -> Result<ProduceSettings, StoreError> {
         let policies = &self.service.policies;
-        Ok(ForProducers::new(&settings::stored(&*policies.own(topic).await?), &policies.of(topic).await?))
+        Ok(ProduceSettings::new(&settings::stored(&*policies.own(topic).await?), &policies.of(topic).await?))
     }
 
     /// Returns the topic's own policies and its namespace's retention. The topic's policies bypass the cache,
@@ -85,8 +85,9 @@ impl Context {
         let mut results = Vec::new();
         for resource in request.resources {
             let found = self.describe_resource(resource.resource_type, resource.resource_name.as_str()).await;
-            let found = found.map_err(|refusal| refusal.again_as(Code::RequestTimedOut));
-            let ((error_code, error_message), mut configs) = (told(&found), found.unwrap_or_default());
+            let found = found.map_err(|error| error.with_retriable_code(Code::RequestTimedOut));
+            let ((error_code, error_message), mut configs) =
+                (error_fields(&found), found.unwrap_or_default());
             configs.retain(|row| {
                 resource
                     .configuration_keys
@@ -118,42 +119,46 @@ impl Context {
         &self,
         kind: i8,
         name: &str,
-    ) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+    ) -> Result<Vec<DescribeConfigsResourceResult>, KafkaError> {
         let of_broker = |(name, value): (&str, String)| DescribeConfigsResourceResult {
             name: text(name),
             value: Some(text(value)),
             read_only: true,
-            config_source: OF_BROKER,
+            config_source: SOURCE_BROKER,
             // Type 2 is STRING.
             config_type: 2,
             ..Default::default()
         };
-        let (front, config) = (&self.front, &self.service.config);
+        let (handler, config) = (&self.handler, &self.service.config);
         match kind {
             TOPIC => {
-                let (own, inherited) =
-                    self.policies_of(&self.described(name, Use::See, RECENT).await?.name).await?;
-                let InForce { own, inherited } = settings::in_force(&own, inherited);
+                let (own, inherited) = self
+                    .policies_of(&self.described(name, Operation::Describe, DESCRIPTION_AGE_MAX).await?.name)
+                    .await?;
+                let EffectiveConfigs { own, inherited } = settings::effective_configs(&own, inherited);
                 let mut rows = rows(&own);
                 for row in &mut rows {
                     if let Some(value) = inherited.get(row.name.as_str()) {
-                        (row.value, row.config_source) = (Some(text(value.as_str())), OF_BROKER);
+                        (row.value, row.config_source) = (Some(text(value.as_str())), SOURCE_BROKER);
                     }
                 }
                 Ok(rows)
             }
             BROKER if name.is_empty() => Ok(Vec::new()),
             BROKER => Ok([
-                ("broker.id", front.node.id.to_string()),
+                ("broker.id", handler.node.id.to_string()),
                 ("advertised.listeners", self.listener()),
-                ("num.partitions", front.config.partitions.to_string()),
+                ("num.partitions", handler.config.partitions.to_string()),
                 ("auto.create.topics.enable", config.auto_create_topics.to_string()),
                 ("default.replication.factor", "1".into()),
                 ("delete.topic.enable", "true".into()),
             ]
             .map(of_broker)
             .into()),
-            _ => Err(Refusal::new(Code::InvalidRequest, "unsupported resource type; only topics and brokers have a configuration")),
+            _ => Err(KafkaError::new(
+                Code::InvalidRequest,
+                "unsupported resource type; only topics and brokers have a configuration",
+            )),
         }
     }
 
@@ -171,9 +176,12 @@ impl Context {
                 .configs
                 .into_iter()
                 .filter_map(|config| Some((SET, config.name.to_string(), Some(config.value?.to_string()))));
-            let changes =
-                KNOWN.iter().map(|(setting, _)| (DELETE, setting.name.to_owned(), None)).chain(set).collect();
-            let (error_code, error_message) = told(
+            let changes = KNOWN_SETTINGS
+                .iter()
+                .map(|(setting, _)| (DELETE, setting.name.to_owned(), None))
+                .chain(set)
+                .collect();
+            let (error_code, error_message) = error_fields(
                 &self.alter(resource_type, resource_name.as_str(), changes, request.validate_only).await,
             );
             responses.push(AlterConfigsResourceResponse {
@@ -205,7 +213,7 @@ impl Context {
                     config.value.map(|value| value.to_string()),
                 )
             });
-            let (error_code, error_message) = told(
+            let (error_code, error_message) = error_fields(
                 &self
                     .alter(resource_type, resource_name.as_str(), changes.collect(), request.validate_only)
                     .await,
@@ -221,16 +229,22 @@ impl Context {
         IncrementalAlterConfigsResponseData { responses, ..Default::default() }
     }
 
-    async fn alter(&self, kind: i8, name: &str, changes: Vec<Change>, is_trial: bool) -> Result<(), Refusal> {
+    async fn alter(
+        &self,
+        kind: i8,
+        name: &str,
+        changes: Vec<Change>,
+        validate_only: bool,
+    ) -> Result<(), KafkaError> {
         let alter = async {
             if kind != TOPIC {
-                return Err(Refusal::new(
+                return Err(KafkaError::new(
                     Code::InvalidRequest,
                     "only topic configurations can be altered through the Kafka protocol; for broker \
                      settings, see `magnetar admin brokers`",
                 ));
             }
-            let topic = self.described(name, Use::Administer, Duration::ZERO).await?.name;
+            let topic = self.described(name, Operation::Administer, Duration::ZERO).await?.name;
             let (mut own, inherited) = self.policies_of(&topic).await?;
             let change = |own: &mut Map<String, Value>| {
                 settings::change(own, inherited, |configs| {
@@ -238,7 +252,7 @@ impl Context {
                 })
             };
             let mut outcome = change(&mut own);
-            if outcome.is_ok() && !is_trial {
+            if outcome.is_ok() && !validate_only {
                 // Each attempt starts from the record that it replaces, so that no concurrent change is lost.
                 self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
             }
@@ -248,7 +262,7 @@ impl Context {
     }
 }
 
-fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), Refusal> {
+fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), KafkaError> {
     let (Setting { default, .. }, kind) = settings::known(&name)?;
     let had = configs.remove(&name).unwrap_or_else(|| default.into());
     let value = match (operation, value, kind) {
@@ -260,10 +274,12 @@ fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), 
             Vec::from_iter(others.chain(settings::items(&value).filter(|_| operation == APPEND))).join(",")
         }
         _ => {
-            return Err(Refusal::new(
+            return Err(KafkaError::new(
                 Code::InvalidConfig,
-                format!("invalid operation on {name}: every operation except DELETE needs a value, and APPEND \
-                     and SUBTRACT apply only to lists"),
+                format!(
+                    "invalid operation on {name}: every operation except DELETE needs a value, and APPEND \
+                     and SUBTRACT apply only to lists"
+                ),
             ));
         }
     };

@@ -19,15 +19,17 @@ use magnetar_proto::kafka::messages::api_versions_response;
 use magnetar_proto::kafka::{Api, Code, ProtocolError, produce};
 use tokio::io::AsyncReadExt;
 
-use super::context::{Context, Use};
-use super::fetch::Fetching;
+use super::context::{Context, Operation};
+use super::fetch::FetchState;
 use super::login::Authentication;
-use super::produce::Producing;
-use super::{Front, NAMED_MAX};
+use super::produce::ProduceState;
+use super::{KafkaHandler, REQUEST_ITEMS_MAX};
 
 /// Maximum frame size before authentication. Fits the longest token.
-const STRANGER_BYTES_MAX: usize = 24 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 24 << 10;
+/// Maximum size of a Produce request. Kafka has the same limit.
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
+/// Maximum size of any other request. A decoded request takes up to forty times its encoded size.
 const OTHER_BYTES_MAX: usize = 1 << 20;
 
 const READ_BYTES: usize = 32 << 10;
@@ -38,33 +40,33 @@ const HEAD_BYTES: usize = 2 << 10;
 const _: () = assert!(LENGTH_BYTES + HEAD_BYTES <= UNCHARGED_BYTES);
 
 /// Timeout after which a connection that sends no requests is closed. Kafka has the same default.
-const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Timeout for writing a response to the client. An unsent response holds memory that all clients share.
-const TRANSFER_MAX: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks for timed-out requests, unused partitions and an idle connection.
-const TICK: Duration = Duration::from_secs(5);
+const TICK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum End {
+pub(super) enum CloseReason {
     #[error(transparent)]
-    Gone(#[from] io::Error),
+    Disconnected(#[from] io::Error),
     /// The broker closes the connection, for the given reason.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-impl From<ProtocolError> for End {
+impl From<ProtocolError> for CloseReason {
     fn from(error: ProtocolError) -> Self {
-        End::Request(error.into())
+        CloseReason::Request(error.into())
     }
 }
 
-impl From<Evicted> for End {
+impl From<Evicted> for CloseReason {
     fn from(evicted: Evicted) -> Self {
-        End::Refused(evicted.to_string())
+        CloseReason::Rejected(evicted.to_string())
     }
 }
 
@@ -89,41 +91,45 @@ impl service::Connection for Closer {
 
 /// Serves a connection until it ends. If authentication is enabled, the client must authenticate by
 /// `deadline`, on the broker's clock.
-pub(crate) async fn serve(front: Arc<Front>, stream: Stream, link: Link, deadline: Duration) {
-    let (service, closed) = (Arc::clone(&front.service), Signal::new());
+pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link, deadline: Duration) {
+    let (service, closed) = (Arc::clone(&handler.service), Signal::new());
     let id = service.connections.next_id();
     let _registered = service.connections.register(id, Closer(closed.clone()));
     let evicted = closed.clone();
     let mut connection = Connection {
-        producing: Producing::new(link.peer.clone()),
-        fetching: Fetching::default(),
-        heard_at: service.clock.now(),
-        authentication: Authentication::new(Arc::clone(&front), link.clone(), closed.clone()),
+        producing: ProduceState::new(link.peer.clone()),
+        fetching: FetchState::default(),
+        last_request_at: service.clock.now(),
+        authentication: Authentication::new(Arc::clone(&handler), link.clone(), closed.clone()),
         link: link.clone(),
-        front,
+        handler,
         stream,
         buffer: BytesMut::new(),
         intake: Intake::new(&service.request_memory, move || evicted.give()),
         large_frame_bytes: None,
         out: BytesMut::new(),
     };
-    let end = tokio::select! {
+    let reason = tokio::select! {
         biased;
         () = closed.given() => return,
-        () = link.overdue(service.clock.sleep(deadline.saturating_sub(service.clock.now()))) => End::Refused("the client did not authenticate before the timeout".into()),
-        Err(end) = connection.run() => end,
+        () = link.overdue(service.clock.sleep(deadline.saturating_sub(service.clock.now()))) => CloseReason::Rejected("the client did not authenticate before the timeout".into()),
+        Err(reason) = connection.run() => reason,
     };
-    match end {
-        End::Gone(reason) => tracing::debug!(peer = link.peer, %reason, "a Kafka connection ended"),
-        End::Refused(reason) => tracing::info!(peer = link.peer, reason, "closing a Kafka connection"),
-        End::Request(reason) => {
+    match reason {
+        CloseReason::Disconnected(reason) => {
+            tracing::debug!(peer = link.peer, %reason, "a Kafka connection ended")
+        }
+        CloseReason::Rejected(reason) => {
+            tracing::info!(peer = link.peer, reason, "closing a Kafka connection")
+        }
+        CloseReason::Request(reason) => {
             tracing::warn!(peer = link.peer, %reason, "closing a Kafka connection because the client sent an invalid request")
         }
     }
 }
 
 struct Connection {
-    front: Arc<Front>,
+    handler: Arc<KafkaHandler>,
     link: Link,
     stream: Stream,
     buffer: BytesMut,
@@ -131,18 +137,18 @@ struct Connection {
     /// The size of the incomplete frame in the buffer, including its length prefix, if the frame is large
     /// enough to be charged to the request memory.
     large_frame_bytes: Option<usize>,
-    heard_at: Duration,
+    last_request_at: Duration,
     /// Encoded responses that have not been written to the socket yet.
     out: BytesMut,
     authentication: Authentication,
-    producing: Producing,
-    fetching: Fetching,
+    producing: ProduceState,
+    fetching: FetchState,
 }
 
 impl Connection {
-    async fn run(&mut self) -> Result<std::convert::Infallible, End> {
-        let clock = Arc::clone(&self.front.service.clock);
-        let mut tick = clock.sleep(TICK);
+    async fn run(&mut self) -> Result<std::convert::Infallible, CloseReason> {
+        let clock = Arc::clone(&self.handler.service.clock);
+        let mut tick = clock.sleep(TICK_INTERVAL);
         loop {
             while !self.producing.is_full()
                 && let Some(frame) = self.take_frame().await?
@@ -155,11 +161,11 @@ impl Connection {
                     self.flush().await?;
                 }
                 served?;
-                self.heard_at = clock.now();
+                self.last_request_at = clock.now();
                 tokio::task::consume_budget().await;
             }
             let was_full = self.producing.is_full();
-            self.producing.answer(&mut self.out)?;
+            self.producing.write_responses(&mut self.out)?;
             self.flush().await?;
             if was_full && !self.producing.is_full() {
                 continue;
@@ -169,40 +175,40 @@ impl Connection {
                 if let Some(frame_bytes) = self.large_frame_bytes {
                     self.intake.make_room(&mut self.buffer, frame_bytes).await?;
                 }
-                Ok::<_, End>(self.stream.reader.read_buf(&mut self.buffer).await?)
+                Ok::<_, CloseReason>(self.stream.reader.read_buf(&mut self.buffer).await?)
             };
             tokio::select! {
                 biased;
-                () = self.producing.hear() => {}
+                () = self.producing.receive_events() => {}
                 () = &mut tick => {
-                    tick = clock.sleep(TICK);
+                    tick = clock.sleep(TICK_INTERVAL);
                     self.on_tick(clock.now())?;
                 }
                 read = read, if !was_full => if read? == 0 {
-                    return Err(End::Gone(io::ErrorKind::UnexpectedEof.into()));
+                    return Err(CloseReason::Disconnected(io::ErrorKind::UnexpectedEof.into()));
                 },
             }
         }
     }
 
-    fn on_tick(&mut self, now: Duration) -> Result<(), End> {
+    fn on_tick(&mut self, now: Duration) -> Result<(), CloseReason> {
         self.producing.on_tick(now);
         self.fetching.on_tick(now);
-        if now > self.heard_at + IDLE_MAX {
-            return Err(End::Gone(io::ErrorKind::TimedOut.into()));
+        if now > self.last_request_at + IDLE_TIMEOUT {
+            return Err(CloseReason::Disconnected(io::ErrorKind::TimedOut.into()));
         }
         Ok(())
     }
 
     /// Returns the next frame without its length prefix. If the frame is incomplete, prepares the buffer for
     /// the next read and returns `None`.
-    async fn take_frame(&mut self) -> Result<Option<Bytes>, End> {
+    async fn take_frame(&mut self) -> Result<Option<Bytes>, CloseReason> {
         let mut missing = 0;
         self.large_frame_bytes = None;
         if let Some(&[a, b, c, d, key, key_low]) = self.buffer.first_chunk() {
             let size = u32::from_be_bytes([a, b, c, d]) as usize;
             let max = match i16::from_be_bytes([key, key_low]) {
-                _ if !self.link.admitted.is_given() && size > STRANGER_BYTES_MAX => {
+                _ if !self.link.admitted.is_given() && size > UNAUTHENTICATED_BYTES_MAX => {
                     // A client with a TLS certificate need not use SASL, so the broker tries to authenticate
                     // it before applying the size limit.
                     self.authentication.context().await?;
@@ -212,7 +218,9 @@ impl Connection {
                 _ => OTHER_BYTES_MAX,
             };
             if size > max {
-                return Err(End::Refused(format!("a request of {size} bytes exceeds the limit of {max} bytes")));
+                return Err(CloseReason::Rejected(format!(
+                    "a request of {size} bytes exceeds the limit of {max} bytes"
+                )));
             }
             missing = (LENGTH_BYTES + size).saturating_sub(self.buffer.len());
             if missing == 0 {
@@ -236,7 +244,7 @@ impl Connection {
         Ok(None)
     }
 
-    async fn on_frame(&mut self, mut frame: Bytes) -> Result<(), End> {
+    async fn on_frame(&mut self, mut frame: Bytes) -> Result<(), CloseReason> {
         if let Some(mechanism) = self.authentication.take_bare_mechanism() {
             return self.authentication.on_bare_message(mechanism, &frame, &mut self.out).await;
         }
@@ -246,15 +254,15 @@ impl Connection {
         };
         if header.api == Api::Produce {
             let context = self.authentication.context().await?;
-            let request = produce::read(frame, header.version, NAMED_MAX)?;
+            let request = produce::read(frame, header.version, REQUEST_ITEMS_MAX)?;
             self.producing.produce(&context, header, request).await;
             return Ok(());
         }
-        while self.producing.answer(&mut self.out)? {
-            let clock = &self.front.service.clock;
+        while self.producing.write_responses(&mut self.out)? {
+            let clock = &self.handler.service.clock;
             tokio::select! {
-                () = self.producing.hear() => {}
-                () = clock.sleep(TICK) => self.producing.on_tick(clock.now()),
+                () = self.producing.receive_events() => {}
+                () = clock.sleep(TICK_INTERVAL) => self.producing.on_tick(clock.now()),
             }
         }
         self.flush().await?;
@@ -270,12 +278,12 @@ impl Connection {
             _ => {
                 let context = self.authentication.context().await?;
                 let _deferred = self.authentication.defer_close();
-                Box::pin(context.answer(&header, frame, &mut self.out)).await
+                Box::pin(context.handle_request(&header, frame, &mut self.out)).await
             }
         }
     }
 
-    fn on_versions(&mut self, header: &Header, code: Code) -> Result<(), End> {
+    fn on_versions(&mut self, header: &Header, code: Code) -> Result<(), CloseReason> {
         use api_versions_response::{ApiVersion, ApiVersionsResponseData};
         let api_keys = Api::announced().map(|(api_key, min_version, max_version)| ApiVersion {
             api_key,
@@ -291,18 +299,22 @@ impl Connection {
         Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)
     }
 
-    async fn flush(&mut self) -> Result<(), End> {
+    async fn flush(&mut self) -> Result<(), CloseReason> {
         match std::mem::take(&mut self.out) {
-            answers if answers.is_empty() => Ok(()),
-            answers => self.write(&[answers.freeze()]).await,
+            responses if responses.is_empty() => Ok(()),
+            responses => self.write(&[responses.freeze()]).await,
         }
     }
 
-    async fn write(&mut self, parts: &[Bytes]) -> Result<(), End> {
+    async fn write(&mut self, parts: &[Bytes]) -> Result<(), CloseReason> {
         let mut slices = Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)));
         let written =
-            tokio::time::timeout(TRANSFER_MAX, vectored::write_all(&mut self.stream.writer, &mut slices));
-        Ok(written.await.map_err(|_| End::Refused("timed out writing a response; the client is not reading from the connection".into()))??)
+            tokio::time::timeout(WRITE_TIMEOUT, vectored::write_all(&mut self.stream.writer, &mut slices));
+        Ok(written.await.map_err(|_| {
+            CloseReason::Rejected(
+                "timed out writing a response; the client is not reading from the connection".into(),
+            )
+        })??)
     }
 }
 
@@ -313,7 +325,7 @@ async fn payer(context: &Context, mut head: Bytes) -> Payer {
     let header = Header::read(&mut head).ok().filter(|header| header.api == Api::Produce);
     let name = header.and_then(|header| produce::first_topic(head, header.version));
     if let Some(topic) = name.and_then(|name| context.topic(name.as_str()).ok())
-        && context.check_topic(&topic, Use::Produce).await.is_ok()
+        && context.check_topic(&topic, Operation::Produce).await.is_ok()
     {
         return context.service.payer_of_message(&topic).await;
     }

@@ -16,17 +16,18 @@ use magnetar_proto::kafka::messages::consumer_group_heartbeat_response::{
 use magnetar_proto::kafka::{Code, id_of, text, uuid};
 use regex::RegexBuilder;
 
-use super::NAMED_MAX;
-use super::context::{Context, RECENT, Use};
-use super::refusal::{Refusal, told};
-use crate::group_requests::{NAME_BYTES_MAX, client_id, distinct, millis, non_empty, who};
+use super::REQUEST_ITEMS_MAX;
+use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
+use super::error::{KafkaError, error_fields};
+use crate::group_requests::{NAME_BYTES_MAX, client_id, distinct, identity, millis, non_empty};
 use crate::groups::{
-    Admission, Assignor, Beat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics, Subscribed,
-    Subscription,
+    Admission, Assignor, ConsumerHeartbeat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics,
+    SubscribedTopic, Subscription,
 };
 
 /// Maximum length of the regular expression in a subscription.
 const PATTERN_BYTES_MAX: usize = 1_024;
+/// Maximum size of the compiled form of that regular expression.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 
 /// Groups partition numbers by topic id.
@@ -43,21 +44,21 @@ impl Context {
         request: ConsumerGroupHeartbeatRequestData,
         header: &Header,
     ) -> ConsumerGroupHeartbeatResponseData {
-        let answer = self
-            .beat(request, header)
+        let response = self
+            .handle_consumer_heartbeat(request, header)
             .await
-            .map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress));
-        let (error_code, error_message) = told(&answer);
-        ConsumerGroupHeartbeatResponseData { error_code, error_message, ..answer.unwrap_or_default() }
+            .map_err(|error| error.with_retriable_code(Code::CoordinatorLoadInProgress));
+        let (error_code, error_message) = error_fields(&response);
+        ConsumerGroupHeartbeatResponseData { error_code, error_message, ..response.unwrap_or_default() }
     }
 
-    async fn beat(
+    async fn handle_consumer_heartbeat(
         &self,
         request: ConsumerGroupHeartbeatRequestData,
         header: &Header,
-    ) -> Result<ConsumerGroupHeartbeatResponseData, Refusal> {
+    ) -> Result<ConsumerGroupHeartbeatResponseData, KafkaError> {
         let id = non_empty(&request.group_id)
-            .map_err(|refusal| Refusal { code: Code::InvalidRequest, ..refusal })?;
+            .map_err(|error| KafkaError { code: Code::InvalidRequest, ..error })?;
         let (coordinator, group) = self.coordinator_for_write(id).await?;
         if request
             .instance_id
@@ -65,23 +66,25 @@ impl Context {
             .chain([&request.member_id])
             .any(|name| name.as_bytes().len() > NAME_BYTES_MAX)
         {
-            return Err(Refusal::new(
+            return Err(KafkaError::new(
                 Code::InvalidRequest,
                 "a member id or instance id must not be longer than 255 bytes",
             ));
         }
-        let mut who = who(&request.member_id, request.instance_id.as_ref(), request.member_epoch);
-        if who.member.is_empty() {
-            who.member = self.member_id("member");
+        let mut identity = identity(&request.member_id, request.instance_id.as_ref(), request.member_epoch);
+        if identity.member.is_empty() {
+            identity.member = self.member_id("member");
         }
-        let unknown = || Refusal::new(Code::UnsupportedAssignor, "unsupported server assignor; use uniform or range");
+        let unknown = || {
+            KafkaError::new(Code::UnsupportedAssignor, "unsupported server assignor; use uniform or range")
+        };
         let assignor = request
             .server_assignor
             .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
             .transpose()?;
         let HeartbeatContext { subscription: known, client, classic_topics } =
-            coordinator.heartbeat_context(group.clone(), who.clone()).await?;
-        let is_update = who.generation == 0
+            coordinator.heartbeat_context(group.clone(), identity.clone()).await?;
+        let is_update = identity.generation == 0
             || request.subscribed_topic_names.is_some()
             || request.subscribed_topic_regex.is_some()
             || request.rebalance_timeout_ms >= 0
@@ -89,7 +92,7 @@ impl Context {
             || client != (client_id(header), self.host());
         // A heartbeat that changes nothing is never throttled, because the member could time out and lose its
         // partitions.
-        if is_update && who.generation >= 0 {
+        if is_update && identity.generation >= 0 {
             coordinator.throttle().await?;
         }
         let subscription = Subscription {
@@ -98,24 +101,25 @@ impl Context {
                 .map_or(known.names, |names| names.iter().map(ToString::to_string).collect()),
             pattern: request.subscribed_topic_regex.map_or(known.pattern, |pattern| pattern.to_string()),
         };
-        let topics = if who.generation >= 0 { self.subscribed(&subscription).await? } else { Vec::new() };
+        let topics =
+            if identity.generation >= 0 { self.subscribed(&subscription).await? } else { Vec::new() };
         let owned = request.topic_partitions.map(|topics| {
             topics
                 .iter()
                 .flat_map(|topic| topic.partitions.iter().map(|number| (id_of(topic.topic_id), *number)))
                 .collect()
         });
-        let (member_id, rebalance) = (Some(text(&who.member)), millis(request.rebalance_timeout_ms));
+        let (member_id, rebalance) = (Some(text(&identity.member)), millis(request.rebalance_timeout_ms));
         let classic_topics = self.resolve_for_upgrade(classic_topics).await?;
-        let admission = if is_update && who.generation >= 0 {
+        let admission = if is_update && identity.generation >= 0 {
             let matched = topics.iter().map(|topic| &topic.name);
             let names = Vec::from_iter(subscription.names.iter().chain(matched).cloned());
-            self.admit_member(&coordinator, &group, &who, &names).await?
+            self.admit_member(&coordinator, &group, &identity, &names).await?
         } else {
             Admission::default()
         };
-        let beat = Beat {
-            who,
+        let heartbeat = ConsumerHeartbeat {
+            identity,
             client_id: client_id(header),
             host: self.host(),
             rebalance,
@@ -125,8 +129,8 @@ impl Context {
             owned,
             classic_topics,
         };
-        let answer = coordinator.consumer_heartbeat(group, beat, admission).await.map_err(|code| match code {
-            Code::GroupIdNotFound => Refusal::new(
+        let response = coordinator.consumer_heartbeat(group, heartbeat, admission).await.map_err(|code| match code {
+            Code::GroupIdNotFound => KafkaError::new(
                 code,
                 "the group cannot move to the consumer protocol: its classic members are not consumers, or depend on a custom assignor",
             ),
@@ -142,36 +146,41 @@ impl Context {
         };
         Ok(ConsumerGroupHeartbeatResponseData {
             member_id,
-            member_epoch: answer.epoch,
-            heartbeat_interval_ms: answer.interval.as_millis() as i32,
-            assignment: answer.assignment.map(assignment),
+            member_epoch: response.epoch,
+            heartbeat_interval_ms: response.interval.as_millis() as i32,
+            assignment: response.assignment.map(assignment),
             ..Default::default()
         })
     }
 
     /// Looks up a topic's id and partition count by name. Returns `None` if no topic has this name.
-    async fn resolve(&self, name: &str, to: Use, age_max: Duration) -> Result<Option<Subscribed>, Refusal> {
-        match self.described(name, to, age_max).await {
+    async fn resolve(
+        &self,
+        name: &str,
+        operation: Operation,
+        age_max: Duration,
+    ) -> Result<Option<SubscribedTopic>, KafkaError> {
+        match self.described(name, operation, age_max).await {
             Ok(topic) => {
-                Ok(Some(Subscribed { id: topic.id, name: name.into(), partitions: topic.partitions() }))
+                Ok(Some(SubscribedTopic { id: topic.id, name: name.into(), partitions: topic.partitions() }))
             }
-            Err(Refusal { code: Code::UnknownTopicOrPartition | Code::InvalidTopicException, .. }) => {
+            Err(KafkaError { code: Code::UnknownTopicOrPartition | Code::InvalidTopicException, .. }) => {
                 Ok(None)
             }
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         }
     }
 
     /// Resolves the topics of a classic group's members before the group is upgraded to the consumer
     /// protocol. The caller must be allowed to see these topics, because the upgraded group reveals their ids
     /// and partitions.
-    async fn resolve_for_upgrade(&self, names: BTreeSet<String>) -> Result<ResolvedTopics, Refusal> {
-        if names.len() > NAMED_MAX {
+    async fn resolve_for_upgrade(&self, names: BTreeSet<String>) -> Result<ResolvedTopics, KafkaError> {
+        if names.len() > REQUEST_ITEMS_MAX {
             return Err(Code::GroupMaxSizeReached.into());
         }
         let mut resolved = ResolvedTopics::new();
         for name in names {
-            let topic = self.resolve(&name, Use::See, Duration::ZERO).await?;
+            let topic = self.resolve(&name, Operation::Describe, Duration::ZERO).await?;
             resolved.insert(name, topic);
         }
         Ok(resolved)
@@ -179,14 +188,14 @@ impl Context {
 
     /// Returns the named topics that exist and that the caller may see, ordered by id. The leader of a
     /// classic group would find the same topics.
-    pub(super) async fn visible_topics(&self, names: &[String]) -> Result<Vec<Subscribed>, Refusal> {
-        if names.len() > NAMED_MAX {
+    pub(super) async fn visible_topics(&self, names: &[String]) -> Result<Vec<SubscribedTopic>, KafkaError> {
+        if names.len() > REQUEST_ITEMS_MAX {
             return Err(Code::GroupMaxSizeReached.into());
         }
         let mut topics = Vec::new();
         for name in names {
-            match self.resolve(name, Use::See, RECENT).await {
-                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {}
+            match self.resolve(name, Operation::Describe, DESCRIPTION_AGE_MAX).await {
+                Err(KafkaError { code: Code::TopicAuthorizationFailed, .. }) => {}
                 topic => topics.extend(topic?),
             }
         }
@@ -196,23 +205,25 @@ impl Context {
     }
 
     /// Returns the existing topics that a subscription matches, ordered by id.
-    async fn subscribed(&self, subscription: &Subscription) -> Result<Vec<Subscribed>, Refusal> {
+    async fn subscribed(&self, subscription: &Subscription) -> Result<Vec<SubscribedTopic>, KafkaError> {
         let mut topics = Vec::new();
         for name in &subscription.names {
-            topics.extend(self.resolve(name, Use::Consume, RECENT).await?);
+            topics.extend(self.resolve(name, Operation::Consume, DESCRIPTION_AGE_MAX).await?);
         }
         if !subscription.pattern.is_empty() {
-            let invalid = |reason: String| Refusal::new(Code::InvalidRegularExpression, reason);
+            let invalid = |reason: String| KafkaError::new(Code::InvalidRegularExpression, reason);
             if subscription.pattern.len() > PATTERN_BYTES_MAX {
-                return Err(invalid(format!("a subscription pattern must not be longer than {PATTERN_BYTES_MAX} bytes")));
+                return Err(invalid(format!(
+                    "a subscription pattern must not be longer than {PATTERN_BYTES_MAX} bytes"
+                )));
             }
             let pattern = RegexBuilder::new(&format!("^(?:{})$", subscription.pattern))
                 .size_limit(COMPILED_BYTES_MAX)
                 .build();
             let pattern = pattern.map_err(|error| invalid(error.to_string()))?;
-            let all = self.all_topics().await?.into_iter().map(|topic| Subscribed {
+            let all = self.all_topics().await?.into_iter().map(|topic| SubscribedTopic {
                 id: topic.id,
-                name: self.spelled(&topic.name),
+                name: self.short_name(&topic.name),
                 partitions: topic.partitions(),
             });
             topics.extend(all.filter(|topic| pattern.is_match(&topic.name)));
@@ -230,7 +241,7 @@ impl Context {
         let mut groups = Vec::new();
         for group_id in distinct(request.group_ids) {
             let found = self.description(group_id.as_str(), false).await;
-            let (error_code, error_message) = told(&found);
+            let (error_code, error_message) = error_fields(&found);
             let known = found.map(|group| DescribedGroup {
                 group_state: text(group.state),
                 group_epoch: group.epoch,

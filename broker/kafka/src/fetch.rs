@@ -16,32 +16,33 @@ use magnetar_proto::kafka::frame::{Header, RequestError};
 use magnetar_proto::kafka::messages::fetch_request::FetchRequestData;
 use magnetar_proto::kafka::{Code, Text, batch};
 
-use super::NAMED_MAX;
-use super::connection::End;
-use super::context::{Context, Opened, Use};
+use super::REQUEST_ITEMS_MAX;
+use super::connection::CloseReason;
+use super::context::{Context, OpenPartition, Operation};
+use super::error::{KafkaError, RETRIABLE};
 use super::produce::owned;
-use super::refusal::{Refusal, TRY_AGAIN};
 
 /// Maximum size of a Fetch response, regardless of the size that the client requests.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
-const SCARCE_BYTES: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Number of bytes that a Fetch response may still grow by when the memory for responses is exhausted.
+const LOW_MEMORY_BYTES: usize = 64 << 10;
 
 /// Maximum time that a Fetch waits for data. The broker notices a disconnected client only when it sends the
 /// response.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Timeout after which a connection closes its reader on a partition that it has not fetched from.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const IDLE_READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Session {
-    opened: Opened,
+    opened: OpenPartition,
     reader: IndexReader,
     used_at: Duration,
 }
 
 /// The fetch state of one connection: an open reader for each partition that it fetches from.
 #[derive(Default)]
-pub(super) struct Fetching {
+pub(super) struct FetchState {
     sessions: HashMap<(Text, i32), Session>,
     /// Counter that rotates the partition that is read first, so that one partition cannot fill every
     /// response.
@@ -49,17 +50,17 @@ pub(super) struct Fetching {
 }
 
 /// The progress of one partition within a Fetch request.
-struct Part {
-    answer: Partition,
+struct PartitionFetch {
+    response: Partition,
     /// The partition's reader. `None` after an error on this partition.
     session: Option<Session>,
     next: i64,
     /// Number of bytes that this partition may still add to the response.
-    room: usize,
+    bytes_left: usize,
 }
 
 /// The progress of a Fetch request across all its partitions.
-struct Gathered {
+struct FetchProgress {
     bytes: usize,
     bytes_max: usize,
     /// The memory reserved for the collected bytes and for the read in progress.
@@ -73,10 +74,11 @@ struct Gathered {
     deadline: Duration,
 }
 
-impl Fetching {
+impl FetchState {
     pub(super) fn on_tick(&mut self, now: Duration) {
-        self.sessions
-            .retain(|_, session| now < session.used_at + UNUSED_MAX && !session.reader.topic().is_closed());
+        self.sessions.retain(|_, session| {
+            now < session.used_at + IDLE_READER_TIMEOUT && !session.reader.topic().is_closed()
+        });
     }
 
     /// Handles a Fetch request. Returns the encoded response and its memory reservation, which the caller
@@ -86,10 +88,10 @@ impl Fetching {
         context: &Context,
         header: &Header,
         mut body: Bytes,
-    ) -> Result<(Vec<Bytes>, Option<Ticket>), End> {
+    ) -> Result<(Vec<Bytes>, Option<Ticket>), CloseReason> {
         let request = FetchRequestData::read(&mut body, header.version)?;
-        if request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > NAMED_MAX {
-            return Err(RequestError::TooMany(NAMED_MAX).into());
+        if request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > REQUEST_ITEMS_MAX {
+            return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
         }
         if request.session_id != 0 {
             return Ok((fetch::answer(header, Code::FetchSessionIdNotFound, &[]), None));
@@ -100,9 +102,9 @@ impl Fetching {
         let wait_max = context.session.time_left().map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
         let deadline = clock.now() + Duration::from_millis(size(request.max_wait_ms) as u64).min(wait_max);
         let mut parts = self.parts(context, &request).await;
-        let mut gathered = Gathered {
+        let mut progress = FetchProgress {
             bytes: 0,
-            bytes_max: size(request.max_bytes).min(ANSWER_BYTES_MAX),
+            bytes_max: size(request.max_bytes).min(RESPONSE_BYTES_MAX),
             ticket: None,
             is_behind: false,
             resumes_at: None,
@@ -110,65 +112,66 @@ impl Fetching {
         };
         self.turn = self.turn.wrapping_add(1);
         loop {
-            gathered.resumes_at = None;
+            progress.resumes_at = None;
             let first = self.turn % parts.len().max(1);
             for at in (first..parts.len()).chain(0..first) {
-                if let Err(refusal) = parts[at].gather(context, &mut gathered, size(request.min_bytes)).await
-                {
-                    parts[at].refuse(&refusal);
+                if let Err(error) = parts[at].gather(context, &mut progress, size(request.min_bytes)).await {
+                    parts[at].fail(&error);
                 }
             }
             let has_error = parts.iter().any(|part| part.session.is_none());
             if has_error
                 || parts.is_empty()
-                || gathered.is_behind
-                || gathered.bytes >= size(request.min_bytes)
+                || progress.is_behind
+                || progress.bytes >= size(request.min_bytes)
                 || clock.now() >= deadline
             {
                 break;
             }
-            let until = gathered.resumes_at.map_or(deadline, |at| at.min(deadline));
-            let news =
+            let until = progress.resumes_at.map_or(deadline, |at| at.min(deadline));
+            let changes =
                 parts.iter_mut().filter_map(|part| Some(Box::pin(part.session.as_mut()?.reader.changed())));
             tokio::select! {
                 biased;
-                _ = select_all(news) => {}
+                _ = select_all(changes) => {}
                 () = clock.sleep(until.saturating_sub(clock.now())) => {}
             }
         }
-        let (used_at, mut answers) = (clock.now(), Vec::with_capacity(parts.len()));
-        for Part { answer, session, .. } in parts {
-            let key = || owned(&(answer.topic.clone(), answer.index));
+        let (used_at, mut responses) = (clock.now(), Vec::with_capacity(parts.len()));
+        for PartitionFetch { response, session, .. } in parts {
+            let key = || owned(&(response.topic.clone(), response.index));
             self.sessions.extend(
                 session
-                    .filter(|_| self.sessions.len() < NAMED_MAX)
+                    .filter(|_| self.sessions.len() < REQUEST_ITEMS_MAX)
                     .map(|session| (key(), Session { used_at, ..session })),
             );
-            answers.push(answer);
+            responses.push(response);
         }
-        Ok((fetch::answer(header, Code::None, &answers), gathered.ticket))
+        Ok((fetch::answer(header, Code::None, &responses), progress.ticket))
     }
 
     /// Returns the initial state of each partition in the request, and opens a reader for each partition that
     /// has none.
-    async fn parts(&mut self, context: &Context, request: &FetchRequestData) -> Vec<Part> {
+    async fn parts(&mut self, context: &Context, request: &FetchRequestData) -> Vec<PartitionFetch> {
         let mut parts = Vec::new();
-        for (topic, asked) in
-            request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|asked| (&topic.topic, asked)))
+        for (topic, requested) in request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|requested| (&topic.topic, requested)))
         {
-            let session = self.sessions.remove(&(topic.clone(), asked.partition));
-            parts.push(Part {
-                answer: Partition {
+            let session = self.sessions.remove(&(topic.clone(), requested.partition));
+            parts.push(PartitionFetch {
+                response: Partition {
                     topic: topic.clone(),
-                    index: asked.partition,
+                    index: requested.partition,
                     error: Code::None,
                     start: -1,
                     end: -1,
                     batches: Vec::new(),
                 },
                 session: session.filter(|session| !session.reader.topic().is_closed()),
-                next: asked.fetch_offset,
-                room: asked.partition_max_bytes.max(0).unsigned_abs() as usize,
+                next: requested.fetch_offset,
+                bytes_left: requested.partition_max_bytes.max(0).unsigned_abs() as usize,
             });
         }
         if parts.iter().any(|part| part.session.is_none()) {
@@ -184,29 +187,30 @@ impl Fetching {
     }
 }
 
-impl Part {
+impl PartitionFetch {
     async fn open(&mut self, context: &Context) {
-        let enter = |opened: Opened| async {
+        let enter = |opened: OpenPartition| async {
             Ok(Session { reader: opened.handle.index_reader().await?, opened, used_at: Duration::ZERO })
         };
-        match context.open(self.answer.topic.as_str(), self.answer.index, Use::Consume, enter).await {
+        match context.open(self.response.topic.as_str(), self.response.index, Operation::Consume, enter).await
+        {
             Ok(session) => self.session = Some(session),
-            Err(refusal) => self.refuse(&refusal),
+            Err(error) => self.fail(&error),
         }
     }
 
     /// Stops reading this partition after an error. If batches were already collected, they are returned
     /// without the error, and the next request hits the error again.
-    fn refuse(&mut self, refusal: &Refusal) {
+    fn fail(&mut self, error: &KafkaError) {
         tracing::debug!(
-            topic = self.answer.topic.as_str(),
-            partition = self.answer.index,
-            reason = refusal.message,
+            topic = self.response.topic.as_str(),
+            partition = self.response.index,
+            reason = error.message,
             "could not fetch from a partition"
         );
         self.session = None;
-        if self.answer.batches.is_empty() {
-            self.answer.error = refusal.code;
+        if self.response.batches.is_empty() {
+            self.response.error = error.code;
         }
     }
 
@@ -215,12 +219,12 @@ impl Part {
     async fn gather(
         &mut self,
         context: &Context,
-        gathered: &mut Gathered,
+        progress: &mut FetchProgress,
         bytes_min: usize,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), KafkaError> {
         let Some(session) = &mut self.session else { return Ok(()) };
-        context.recheck(&mut session.opened, Use::Consume).await?;
-        let closed = || Refusal::new(TRY_AGAIN, "the partition was closed on this broker");
+        context.recheck(&mut session.opened, Operation::Consume).await?;
+        let closed = || KafkaError::new(RETRIABLE, "the partition was closed on this broker");
         let mut bounds = session.reader.bounds().ok_or_else(closed)?;
         if self.next > bounds.end.cast_signed() {
             // OFFSET_OUT_OF_RANGE makes the client reset its position, so the bounds are read again first. A
@@ -228,50 +232,54 @@ impl Part {
             context.check_owned(&session.opened.topic)?;
             bounds = *session.reader.topic().index().await?.borrow();
         }
-        (self.answer.start, self.answer.end) = (bounds.start.cast_signed(), bounds.end.cast_signed());
-        if !(self.answer.start..=self.answer.end).contains(&self.next) {
+        (self.response.start, self.response.end) = (bounds.start.cast_signed(), bounds.end.cast_signed());
+        if !(self.response.start..=self.response.end).contains(&self.next) {
             return Err(Code::OffsetOutOfRange.into());
         }
-        while self.next < self.answer.end && gathered.takes_more(self.room) {
-            let wanted = gathered.reserve(context, self.room);
+        while self.next < self.response.end && progress.has_capacity(self.bytes_left) {
+            let wanted = progress.reserve(context, self.bytes_left);
             let read = session.reader.read(self.next.unsigned_abs(), wanted).await?;
-            let mut taking =
-                Taking { answer: &mut self.answer, next: &mut self.next, room: &mut self.room, gathered };
+            let mut appender = BatchAppender {
+                response: &mut self.response,
+                next: &mut self.next,
+                bytes_left: &mut self.bytes_left,
+                progress,
+            };
             match read {
                 Read::Entries(entries) => {
-                    if !taking.add_entries(&entries, &mut session.reader, context).await? {
+                    if !appender.add_entries(&entries, &mut session.reader, context).await? {
                         // Other partitions may have something that needs no conversion.
-                        gathered.is_behind |= gathered.bytes > 0;
+                        progress.is_behind |= progress.bytes > 0;
                         break;
                     }
                 }
                 // An empty batch advances the consumer past the gap in the offsets.
-                Read::Gap(end) => _ = taking.add(end - 1, end, batch::build(&[], 0)),
+                Read::Gap(end) => _ = appender.add(end - 1, end, batch::build(&[], 0)),
                 Read::Wait(until) => {
-                    gathered.resumes_at = Some(gathered.resumes_at.map_or(until, |at| at.min(until)));
+                    progress.resumes_at = Some(progress.resumes_at.map_or(until, |at| at.min(until)));
                     break;
                 }
             }
-            if gathered.bytes >= bytes_min {
+            if progress.bytes >= bytes_min {
                 break;
             }
         }
-        gathered.ticket.iter_mut().for_each(|ticket| ticket.keep(gathered.bytes));
-        self.answer.end = self.answer.end.max(self.next);
-        gathered.is_behind |= self.next < self.answer.end && !gathered.takes_more(self.room);
+        progress.ticket.iter_mut().for_each(|ticket| ticket.keep(progress.bytes));
+        self.response.end = self.response.end.max(self.next);
+        progress.is_behind |= self.next < self.response.end && !progress.has_capacity(self.bytes_left);
         Ok(())
     }
 }
 
 /// A helper that appends batches to one partition's response and updates the byte limits.
-struct Taking<'a> {
-    answer: &'a mut Partition,
+struct BatchAppender<'a> {
+    response: &'a mut Partition,
     next: &'a mut i64,
-    room: &'a mut usize,
-    gathered: &'a mut Gathered,
+    bytes_left: &'a mut usize,
+    progress: &'a mut FetchProgress,
 }
 
-impl Taking<'_> {
+impl BatchAppender<'_> {
     /// Adds the entries that fit, and converts entries from Pulsar producers to Kafka batches. Returns false
     /// if it stopped because the tenant has no memory left for converted entries.
     async fn add_entries(
@@ -279,8 +287,8 @@ impl Taking<'_> {
         mut entries: &[Entry],
         reader: &mut IndexReader,
         context: &Context,
-    ) -> Result<bool, Refusal> {
-        while let Some(first) = entries.first().filter(|_| self.gathered.takes_more(*self.room)) {
+    ) -> Result<bool, KafkaError> {
+        while let Some(first) = entries.first().filter(|_| self.progress.has_capacity(*self.bytes_left)) {
             if Form::Kafka.fits(first) {
                 self.add(first.index, first.end_index(), first.bytes.clone());
                 entries = &entries[1..];
@@ -288,8 +296,8 @@ impl Taking<'_> {
             }
             // A response that already has batches does not wait for memory, because it may itself hold the
             // memory that it would wait for.
-            let (clock, deadline) = (&context.service.clock, self.gathered.deadline);
-            let may_wait = self.gathered.bytes == 0;
+            let (clock, deadline) = (&context.service.clock, self.progress.deadline);
+            let may_wait = self.progress.bytes == 0;
             let timeout = async move {
                 if may_wait {
                     clock.sleep(deadline.saturating_sub(clock.now())).await;
@@ -319,35 +327,35 @@ impl Taking<'_> {
     /// Appends a batch to the response. Returns false if the batch does not fit; no further batch of this
     /// partition is then accepted.
     fn add(&mut self, first: u64, end: u64, batch: Bytes) -> bool {
-        let gathered = &mut *self.gathered;
+        let progress = &mut *self.progress;
         // The first batch of a response is sent regardless of its size, because its consumer would otherwise
         // be stuck.
-        if gathered.bytes > 0
-            && (batch.len() > *self.room || gathered.bytes + batch.len() > gathered.bytes_max)
+        if progress.bytes > 0
+            && (batch.len() > *self.bytes_left || progress.bytes + batch.len() > progress.bytes_max)
         {
-            *self.room = 0;
+            *self.bytes_left = 0;
             return false;
         }
-        *self.room = self.room.saturating_sub(batch.len());
-        gathered.bytes += batch.len();
+        *self.bytes_left = self.bytes_left.saturating_sub(batch.len());
+        progress.bytes += batch.len();
         *self.next = end.cast_signed();
-        self.answer.batches.push((first.cast_signed(), batch));
+        self.response.batches.push((first.cast_signed(), batch));
         true
     }
 }
 
-impl Gathered {
-    fn takes_more(&self, room: usize) -> bool {
-        self.bytes == 0 || (room > 0 && self.bytes < self.bytes_max)
+impl FetchProgress {
+    fn has_capacity(&self, bytes_left: usize) -> bool {
+        self.bytes == 0 || (bytes_left > 0 && self.bytes < self.bytes_max)
     }
 
     /// Reserves response memory for the next read, and returns the maximum number of bytes to read.
-    fn reserve(&mut self, context: &Context, room: usize) -> usize {
-        let wanted = room.min(self.bytes_max.saturating_sub(self.bytes));
-        match (context.front.unsent.try_acquire(wanted), &mut self.ticket) {
+    fn reserve(&mut self, context: &Context, bytes_left: usize) -> usize {
+        let wanted = bytes_left.min(self.bytes_max.saturating_sub(self.bytes));
+        match (context.handler.unsent.try_acquire(wanted), &mut self.ticket) {
             (Some(more), Some(ticket)) => ticket.merge(more),
             (Some(first), none) => *none = Some(first),
-            (None, _) => self.bytes_max = self.bytes_max.min(self.bytes + SCARCE_BYTES),
+            (None, _) => self.bytes_max = self.bytes_max.min(self.bytes + LOW_MEMORY_BYTES),
         }
         wanted.min(self.bytes_max.saturating_sub(self.bytes))
     }

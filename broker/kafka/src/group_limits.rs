@@ -7,13 +7,13 @@ use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
 
-use super::NAMED_MAX;
-use super::context::{Context, Use};
-use super::refusal::Refusal;
-use crate::groups::{Admission, Coordinator, GroupName, Who};
+use super::REQUEST_ITEMS_MAX;
+use super::context::{Context, Operation};
+use super::error::KafkaError;
+use crate::groups::{Admission, Coordinator, GroupName, MemberIdentity};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Claim {
+enum LimitCheck {
     /// A member starts to subscribe to the topics.
     Member,
     /// The group stores its first offsets on the topics.
@@ -44,8 +44,8 @@ impl Limits {
 }
 
 /// Returns the retriable error that a client receives when a limit cannot be checked.
-fn retry(reason: impl ToString) -> Refusal {
-    Refusal::new(Code::CoordinatorLoadInProgress, reason)
+fn retry(reason: impl ToString) -> KafkaError {
+    KafkaError::new(Code::CoordinatorLoadInProgress, reason)
 }
 
 impl Context {
@@ -55,15 +55,15 @@ impl Context {
         &self,
         coordinator: &Coordinator,
         group: &GroupName,
-        who: &Who,
+        identity: &MemberIdentity,
         names: &[String],
-    ) -> Result<Admission, Refusal> {
+    ) -> Result<Admission, KafkaError> {
         let topics = BTreeSet::from_iter(names.iter().filter_map(|name| self.topic(name).ok()));
-        if topics.len() > NAMED_MAX {
+        if topics.len() > REQUEST_ITEMS_MAX {
             return Err(Code::GroupMaxSizeReached.into());
         }
-        let topics = coordinator.new_topics(group.clone(), who.clone(), topics).await?;
-        self.admit_claim(coordinator, group, topics, Claim::Member).await
+        let topics = coordinator.new_topics(group.clone(), identity.clone(), topics).await?;
+        self.check_limits(coordinator, group, topics, LimitCheck::Member).await
     }
 
     pub(super) async fn admit_offsets(
@@ -71,22 +71,22 @@ impl Context {
         coordinator: &Coordinator,
         group: &GroupName,
         topics: BTreeSet<TopicName>,
-    ) -> Result<Admission, Refusal> {
-        self.admit_claim(coordinator, group, topics, Claim::Offsets).await
+    ) -> Result<Admission, KafkaError> {
+        self.check_limits(coordinator, group, topics, LimitCheck::Offsets).await
     }
 
-    async fn admit_claim(
+    async fn check_limits(
         &self,
         coordinator: &Coordinator,
         group: &GroupName,
         topics: BTreeSet<TopicName>,
-        claim: Claim,
-    ) -> Result<Admission, Refusal> {
-        let mut limited = self.limited_topics(topics, claim).await?;
+        check: LimitCheck,
+    ) -> Result<Admission, KafkaError> {
+        let mut limited = self.limited_topics(topics, check).await?;
         if limited.is_empty() {
             return Ok(Admission::default());
         }
-        let lock = self.front.kafka.state.admissions.lock(&self.namespace).await;
+        let lock = self.handler.kafka.state.admissions.lock(&self.namespace).await;
         let topics = limited.iter().map(|(topic, _)| topic.clone()).collect();
         let own = coordinator.usage(Some(group.clone()), topics).await?;
         for (topic, limits) in &mut limited {
@@ -97,7 +97,7 @@ impl Context {
         }
         let counted = limited.iter().filter(|(_, limits)| limits.needs_total());
         let counted = BTreeSet::from_iter(counted.map(|(topic, _)| topic.clone()));
-        let of_groups = self.front.kafka.usage(&counted).await.map_err(retry)?;
+        let of_groups = self.handler.kafka.usage(&counted).await.map_err(retry)?;
         for (topic, limits) in limited {
             let mut total = of_groups.get(&topic).copied().unwrap_or_default();
             if limits.needs_total() {
@@ -107,10 +107,17 @@ impl Context {
             {
                 let reason = format!("topic {topic} has reached its limit {policy} of {max}");
                 // The reason is logged because JoinGroup and OffsetCommit responses have no field for it.
-                tracing::info!(group = group.to_string(), reason, "rejected a Kafka group request that would exceed a topic limit");
-                let code =
-                    if claim == Claim::Member { Code::GroupMaxSizeReached } else { Code::PolicyViolation };
-                return Err(Refusal::new(code, reason));
+                tracing::info!(
+                    group = group.to_string(),
+                    reason,
+                    "rejected a Kafka group request that would exceed a topic limit"
+                );
+                let code = if check == LimitCheck::Member {
+                    Code::GroupMaxSizeReached
+                } else {
+                    Code::PolicyViolation
+                };
+                return Err(KafkaError::new(code, reason));
             }
         }
         Ok(Admission { _lock: Some(lock) })
@@ -121,20 +128,20 @@ impl Context {
     async fn limited_topics(
         &self,
         topics: BTreeSet<TopicName>,
-        claim: Claim,
-    ) -> Result<Vec<(TopicName, Limits)>, Refusal> {
+        check: LimitCheck,
+    ) -> Result<Vec<(TopicName, Limits)>, KafkaError> {
         let mut limited = Vec::new();
         for topic in topics {
-            match self.check_topic(&topic, Use::Consume).await {
+            match self.check_topic(&topic, Operation::Consume).await {
                 Ok(()) => {}
-                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => continue,
-                Err(refusal) => return Err(retry(refusal.message)),
+                Err(KafkaError { code: Code::TopicAuthorizationFailed, .. }) => continue,
+                Err(error) => return Err(retry(error.message)),
             }
             let policies = self.service.policies.of(&topic).await.map_err(retry)?;
             let limits = Limits {
                 subscriptions: policies.subscriptions_max,
-                consumers: policies.consumers_max.filter(|_| claim == Claim::Member),
-                members: policies.consumers_per_subscription_max.filter(|_| claim == Claim::Member),
+                consumers: policies.consumers_max.filter(|_| check == LimitCheck::Member),
+                members: policies.consumers_per_subscription_max.filter(|_| check == LimitCheck::Member),
             };
             if limits.needs_total() || limits.members.is_some() {
                 limited.push((topic, limits));

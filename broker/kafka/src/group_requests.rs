@@ -19,7 +19,9 @@ use magnetar_proto::kafka::messages::heartbeat_request::HeartbeatRequestData;
 use magnetar_proto::kafka::messages::heartbeat_response::HeartbeatResponseData;
 use magnetar_proto::kafka::messages::join_group_request::JoinGroupRequestData;
 use magnetar_proto::kafka::messages::join_group_response::{JoinGroupResponseData, JoinGroupResponseMember};
-use magnetar_proto::kafka::messages::leave_group_request::{LeaveGroupRequestData, MemberIdentity};
+use magnetar_proto::kafka::messages::leave_group_request::{
+    LeaveGroupRequestData, MemberIdentity as LeavingMember,
+};
 use magnetar_proto::kafka::messages::leave_group_response::{LeaveGroupResponseData, MemberResponse};
 use magnetar_proto::kafka::messages::list_groups_request::ListGroupsRequestData;
 use magnetar_proto::kafka::messages::list_groups_response::{ListGroupsResponseData, ListedGroup};
@@ -28,12 +30,14 @@ use magnetar_proto::kafka::messages::sync_group_response::SyncGroupResponseData;
 use magnetar_proto::kafka::{Code, Text, text};
 
 use super::context::Context;
-use super::refusal::{Refusal, told};
-use crate::groups::{Coordinator, Description, GroupName, Join, Joined, MemberDescription, SyncRequest, Who};
+use super::error::{KafkaError, error_fields};
+use crate::groups::{
+    Coordinator, Description, GroupName, Join, JoinResponse, MemberDescription, MemberIdentity, SyncRequest,
+};
 
 /// The accepted range of session timeouts. Kafka's default minimum is 6 s, but operators lower it for faster
 /// failover.
-const SESSION_MS: RangeInclusive<i32> = 1_000..=1_800_000;
+const SESSION_TIMEOUT_RANGE_MS: RangeInclusive<i32> = 1_000..=1_800_000;
 
 /// Maximum length of a member's client id, instance id and protocol names, all of which are stored.
 pub(super) const NAME_BYTES_MAX: usize = 255;
@@ -41,15 +45,15 @@ pub(super) const NAME_BYTES_MAX: usize = 255;
 const MEMBER_ID_BYTES_MAX: usize = 2 * NAME_BYTES_MAX;
 const PROTOCOLS_MAX: usize = 32;
 
-pub(super) fn who(member: &Text, instance: Option<&Text>, generation: i32) -> Who {
-    Who { member: member.to_string(), instance: instance.map(ToString::to_string), generation }
+pub(super) fn identity(member: &Text, instance: Option<&Text>, generation: i32) -> MemberIdentity {
+    MemberIdentity { member: member.to_string(), instance: instance.map(ToString::to_string), generation }
 }
 
 /// Returns the group id, or an error if it is empty. As in Kafka, the group with the empty id can hold
 /// offsets but cannot have members.
-pub(super) fn non_empty(group_id: &Text) -> Result<&str, Refusal> {
+pub(super) fn non_empty(group_id: &Text) -> Result<&str, KafkaError> {
     let id = Some(group_id.as_str()).filter(|id| !id.is_empty());
-    id.ok_or_else(|| Refusal::new(Code::InvalidGroupId, "the group id must not be empty"))
+    id.ok_or_else(|| KafkaError::new(Code::InvalidGroupId, "the group id must not be empty"))
 }
 
 pub(super) fn millis(ms: i32) -> Option<Duration> {
@@ -77,8 +81,8 @@ impl Context {
 
     /// Generates a random member id that starts with `prefix`. Clients recognize their own member ids by this
     /// prefix.
-    pub(super) fn member_id(&self, beginning: &str) -> String {
-        format!("{beginning}-{}", self.service.random.alphanumeric(22))
+    pub(super) fn member_id(&self, prefix: &str) -> String {
+        format!("{prefix}-{}", self.service.random.alphanumeric(22))
     }
 
     pub(super) async fn join_group(
@@ -91,12 +95,12 @@ impl Context {
         );
         let joined = match self.join(&request, header, fresh_id.clone()).await {
             Ok(joined) => joined,
-            Err(refusal) => {
+            Err(error) => {
                 let member_id =
-                    if refusal.code == Code::MemberIdRequired { text(fresh_id) } else { request.member_id };
+                    if error.code == Code::MemberIdRequired { text(fresh_id) } else { request.member_id };
                 let protocol_name = (header.version < 7).then(Text::default);
                 return JoinGroupResponseData {
-                    error_code: refusal.code.code(),
+                    error_code: error.code.code(),
                     member_id,
                     protocol_name,
                     ..Default::default()
@@ -126,10 +130,10 @@ impl Context {
         request: &JoinGroupRequestData,
         header: &Header,
         fresh_id: String,
-    ) -> Result<Joined, Refusal> {
+    ) -> Result<JoinResponse, KafkaError> {
         let (coordinator, group) = self.coordinator_for_write(non_empty(&request.group_id)?).await?;
-        let session =
-            millis(request.session_timeout_ms).filter(|_| SESSION_MS.contains(&request.session_timeout_ms));
+        let session = millis(request.session_timeout_ms)
+            .filter(|_| SESSION_TIMEOUT_RANGE_MS.contains(&request.session_timeout_ms));
         let session = session.ok_or(Code::InvalidSessionTimeout)?;
         let mut names = request
             .protocols
@@ -145,7 +149,7 @@ impl Context {
             return Err(Code::UnknownMemberId.into());
         }
         let mut join = Join {
-            who: who(&request.member_id, request.group_instance_id.as_ref(), -1),
+            identity: identity(&request.member_id, request.group_instance_id.as_ref(), -1),
             fresh_id,
             takes_id_first: header.version >= 4,
             can_skip_assignment: header.version >= 9,
@@ -165,14 +169,15 @@ impl Context {
         coordinator.throttle().await?;
         if coordinator.has_consumers(group.clone()).await? {
             let topics = self.visible_topics(&join.topic_names()).await;
-            join.topics = Some(topics.map_err(|refusal| refusal.again_as(Code::CoordinatorLoadInProgress))?);
+            join.topics =
+                Some(topics.map_err(|error| error.with_retriable_code(Code::CoordinatorLoadInProgress))?);
         }
-        let admission = self.admit_member(&coordinator, &group, &join.who, &join.topic_names()).await;
-        let is_refused = admission.as_ref().is_err_and(|refusal| refusal.code == Code::GroupMaxSizeReached);
-        if is_refused && !join.who.member.is_empty() {
+        let admission = self.admit_member(&coordinator, &group, &join.identity, &join.topic_names()).await;
+        let is_refused = admission.as_ref().is_err_and(|error| error.code == Code::GroupMaxSizeReached);
+        if is_refused && !join.identity.member.is_empty() {
             // The rejected member is removed. Otherwise the rebalance would wait for this member id until its
             // session expires.
-            coordinator.leave(group.clone(), vec![join.who.clone()]).await?;
+            coordinator.leave(group.clone(), vec![join.identity.clone()]).await?;
         }
         Ok(coordinator.join(group, join, admission?).await?)
     }
@@ -183,7 +188,7 @@ impl Context {
         _: &Header,
     ) -> SyncGroupResponseData {
         let sync = SyncRequest {
-            who: who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id),
+            identity: identity(&request.member_id, request.group_instance_id.as_ref(), request.generation_id),
             protocol_type: request.protocol_type.map(|name| name.to_string()),
             protocol: request.protocol_name.map(|name| name.to_string()),
             assignments: request
@@ -194,7 +199,7 @@ impl Context {
         };
         let synced = async {
             let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
-            Ok::<_, Refusal>(coordinator.sync(group, sync).await?)
+            Ok::<_, KafkaError>(coordinator.sync(group, sync).await?)
         };
         match synced.await {
             Ok(synced) => SyncGroupResponseData {
@@ -204,36 +209,37 @@ impl Context {
                 ..Default::default()
             },
             // Clients do not expect COORDINATOR_LOAD_IN_PROGRESS in a SyncGroup response.
-            Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => {
+            Err(KafkaError { code: Code::CoordinatorLoadInProgress, .. }) => {
                 SyncGroupResponseData { error_code: Code::RebalanceInProgress.code(), ..Default::default() }
             }
-            Err(refusal) => SyncGroupResponseData { error_code: refusal.code.code(), ..Default::default() },
+            Err(error) => SyncGroupResponseData { error_code: error.code.code(), ..Default::default() },
         }
     }
 
     pub(super) async fn heartbeat(&self, request: HeartbeatRequestData, _: &Header) -> HeartbeatResponseData {
         let found = async { self.coordinator(non_empty(&request.group_id)?).await };
-        let heard = match found.await {
+        let outcome = match found.await {
             Ok((coordinator, group)) => {
-                let who = who(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
-                self.classic_heartbeat(&coordinator, group, who).await
+                let identity =
+                    identity(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
+                self.classic_heartbeat(&coordinator, group, identity).await
             }
             // The heartbeat succeeds, because the member's session restarts once the coordinator has loaded
             // the group.
-            Err(Refusal { code: Code::CoordinatorLoadInProgress, .. }) => Ok(()),
-            Err(refusal) => Err(refusal),
+            Err(KafkaError { code: Code::CoordinatorLoadInProgress, .. }) => Ok(()),
+            Err(error) => Err(error),
         };
-        HeartbeatResponseData { error_code: told(&heard).0, ..Default::default() }
+        HeartbeatResponseData { error_code: error_fields(&outcome).0, ..Default::default() }
     }
 
     async fn classic_heartbeat(
         &self,
         coordinator: &Coordinator,
         group: GroupName,
-        who: Who,
-    ) -> Result<(), Refusal> {
-        let member = who.member.clone();
-        let Some(names) = coordinator.heartbeat(group.clone(), who).await? else { return Ok(()) };
+        identity: MemberIdentity,
+    ) -> Result<(), KafkaError> {
+        let member = identity.member.clone();
+        let Some(names) = coordinator.heartbeat(group.clone(), identity).await? else { return Ok(()) };
         // If the topics cannot be read now, the member keeps its assignment until a later heartbeat.
         if let Ok(topics) = self.visible_topics(&names).await {
             coordinator.refresh_topics(group, member, names, topics).await?;
@@ -250,20 +256,20 @@ impl Context {
         let members = if is_list {
             request.members
         } else {
-            vec![MemberIdentity { member_id: request.member_id, ..Default::default() }]
+            vec![LeavingMember { member_id: request.member_id, ..Default::default() }]
         };
         let left = async {
             let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
             let named = members
                 .iter()
-                .map(|member| who(&member.member_id, member.group_instance_id.as_ref(), -1))
+                .map(|member| identity(&member.member_id, member.group_instance_id.as_ref(), -1))
                 .collect();
-            Ok::<_, Refusal>(coordinator.leave(group, named).await?)
+            Ok::<_, KafkaError>(coordinator.leave(group, named).await?)
         };
         let code = |outcome: Result<(), Code>| outcome.err().unwrap_or(Code::None).code();
         match left.await {
             Ok(outcomes) if is_list => {
-                let member = |(member, outcome): (MemberIdentity, _)| MemberResponse {
+                let member = |(member, outcome): (LeavingMember, _)| MemberResponse {
                     member_id: member.member_id,
                     group_instance_id: member.group_instance_id,
                     error_code: code(outcome),
@@ -275,18 +281,23 @@ impl Context {
                 }
             }
             Ok(outcomes) => LeaveGroupResponseData { error_code: code(outcomes[0]), ..Default::default() },
-            Err(refusal) => LeaveGroupResponseData { error_code: refusal.code.code(), ..Default::default() },
+            Err(error) => LeaveGroupResponseData { error_code: error.code.code(), ..Default::default() },
         }
     }
 
     /// Describes a group. Returns GROUP_ID_NOT_FOUND unless the group uses the protocol that `is_classic`
     /// selects.
-    pub(super) async fn description(&self, name: &str, is_classic: bool) -> Result<Description, Refusal> {
+    pub(super) async fn description(&self, name: &str, is_classic: bool) -> Result<Description, KafkaError> {
         let (coordinator, group) = self.coordinator(name).await?;
         match coordinator.describe(group).await? {
             description if description.is_classic == is_classic => Ok(description),
-            _ => Err(Refusal::new(Code::GroupIdNotFound, format!("group {name} uses a different group protocol (classic or consumer) than this request \
-                 describes"))),
+            _ => Err(KafkaError::new(
+                Code::GroupIdNotFound,
+                format!(
+                    "group {name} uses a different group protocol (classic or consumer) than this request \
+                 describes"
+                ),
+            )),
         }
     }
 
@@ -307,8 +318,10 @@ impl Context {
         let mut groups = Vec::new();
         for group_id in distinct(request.groups) {
             let found = self.description(group_id.as_str(), true).await;
-            let ((error_code, message), dead) =
-                (told(&found), DescribedGroup { group_id, group_state: text("Dead"), ..Default::default() });
+            let ((error_code, message), dead) = (
+                error_fields(&found),
+                DescribedGroup { group_id, group_state: text("Dead"), ..Default::default() },
+            );
             groups.push(match found {
                 Ok(group) => DescribedGroup {
                     group_state: text(group.state),
@@ -320,7 +333,7 @@ impl Context {
                 Err(_) if header.version >= 6 => {
                     DescribedGroup { error_code, error_message: message, ..dead }
                 }
-                Err(Refusal { code: Code::GroupIdNotFound, .. }) => dead,
+                Err(KafkaError { code: Code::GroupIdNotFound, .. }) => dead,
                 Err(_) => DescribedGroup { error_code, ..dead },
             });
         }
@@ -358,7 +371,7 @@ impl Context {
             ..Default::default()
         };
         let mut groups = Vec::new();
-        for coordinator in self.front.kafka.all_coordinators().await?.0 {
+        for coordinator in self.handler.kafka.all_coordinators().await?.0 {
             let namespace = self.namespace.clone();
             for group in coordinator
                 .each(move |name| name.namespace == namespace, listed)
@@ -367,8 +380,8 @@ impl Context {
             {
                 match self.group(group.group_id.as_str()).await {
                     Ok(_) => groups.push(group),
-                    Err(Refusal { code: Code::GroupAuthorizationFailed, .. }) => {}
-                    Err(refusal) => return Err(refusal.code),
+                    Err(KafkaError { code: Code::GroupAuthorizationFailed, .. }) => {}
+                    Err(error) => return Err(error.code),
                 }
             }
         }
@@ -386,7 +399,7 @@ impl Context {
                 let (coordinator, group) = self.coordinator(group_id.as_str()).await?;
                 Ok(coordinator.delete(group).await?)
             };
-            let error_code = told(&self.audited("DeleteGroups", group_id.as_str(), delete).await).0;
+            let error_code = error_fields(&self.audited("DeleteGroups", group_id.as_str(), delete).await).0;
             results.push(DeletableGroupResult { group_id, error_code, ..Default::default() });
         }
         DeleteGroupsResponseData { results, ..Default::default() }

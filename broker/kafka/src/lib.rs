@@ -13,6 +13,7 @@ mod configs;
 mod connection;
 mod consumer_groups;
 mod context;
+mod error;
 mod fetch;
 mod group_limits;
 mod group_requests;
@@ -22,7 +23,6 @@ mod metadata;
 mod nodes;
 mod offsets;
 mod produce;
-mod refusal;
 mod registration;
 mod requests;
 mod sasl;
@@ -44,10 +44,10 @@ use state::Kafka;
 
 /// Maximum number of partitions, topics or groups in one request, and maximum number of open partitions per
 /// connection.
-const NAMED_MAX: usize = 10_000;
+const REQUEST_ITEMS_MAX: usize = 10_000;
 
 /// The Kafka protocol handler. Holds the state that all Kafka connections of a broker share.
-pub(crate) struct Front {
+pub(crate) struct KafkaHandler {
     service: Arc<BrokerService>,
     kafka: Kafka,
     config: KafkaConfig,
@@ -58,10 +58,10 @@ pub(crate) struct Front {
     unsent: ByteBudget,
 }
 
-impl Front {
+impl KafkaHandler {
     fn new(kafka: Kafka, config: KafkaConfig, node: Node) -> Arc<Self> {
         let unsent = ByteBudget::new(fitting(128 << 20));
         let service = Arc::clone(&kafka.service);
-        Arc::new(Front { service, kafka, config, node, producer_ids: Default::default(), unsent })
+        Arc::new(KafkaHandler { service, kafka, config, node, producer_ids: Default::default(), unsent })
     }
 }

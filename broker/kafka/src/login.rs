@@ -17,18 +17,18 @@ use magnetar_proto::kafka::messages::sasl_handshake_request::SaslHandshakeReques
 use magnetar_proto::kafka::messages::sasl_handshake_response::SaslHandshakeResponseData;
 use magnetar_proto::kafka::{Code, text};
 
-use super::Front;
-use super::connection::End;
+use super::KafkaHandler;
+use super::connection::CloseReason;
 use super::context::Context;
-use super::refusal::{Refusal, told};
-use super::sasl::{Claim, MECHANISMS, Mechanism};
+use super::error::{KafkaError, error_fields};
+use super::sasl::{MECHANISMS, Mechanism, SaslLogin};
 
 /// Maximum session lifetime that is reported to a client. Clients convert the lifetime to nanoseconds, which
 /// must not overflow.
 const LIFETIME_MS_MAX: u128 = 1 << 40;
 
 pub(super) struct Authentication {
-    front: Arc<Front>,
+    handler: Arc<KafkaHandler>,
     link: Link,
     /// The signal that closes the connection.
     closed: Signal,
@@ -46,7 +46,7 @@ struct Handshake {
 }
 
 enum LoginError {
-    Refused(String),
+    Rejected(String),
     /// The credentials cannot be verified at the moment. Clients treat every SaslAuthenticate error code as
     /// final, but they retry if the connection closes without a response.
     Unavailable(Rejected),
@@ -56,15 +56,15 @@ impl From<Rejected> for LoginError {
     fn from(rejected: Rejected) -> Self {
         match rejected {
             Rejected::Unavailable(_) => Self::Unavailable(rejected),
-            Rejected::Missing(_) | Rejected::Invalid(_) => Self::Refused(rejected.to_string()),
+            Rejected::Missing(_) | Rejected::Invalid(_) => Self::Rejected(rejected.to_string()),
         }
     }
 }
 
-impl From<LoginError> for End {
+impl From<LoginError> for CloseReason {
     fn from(error: LoginError) -> Self {
-        End::Refused(match error {
-            LoginError::Refused(reason) => reason,
+        CloseReason::Rejected(match error {
+            LoginError::Rejected(reason) => reason,
             LoginError::Unavailable(rejected) => rejected.to_string(),
         })
     }
@@ -73,19 +73,21 @@ impl From<LoginError> for End {
 impl Authentication {
     /// Creates the state of a connection that has not logged in yet. `closed` is signalled when the session
     /// ends.
-    pub(super) fn new(front: Arc<Front>, link: Link, closed: Signal) -> Self {
-        Self { front, link, closed, uninterruptible: Gate::new(), handshake: None, context: None }
+    pub(super) fn new(handler: Arc<KafkaHandler>, link: Link, closed: Signal) -> Self {
+        Self { handler, link, closed, uninterruptible: Gate::new(), handshake: None, context: None }
     }
 
     /// Returns the context for a request. A client that has not used SASL is identified by its certificate,
     /// or is anonymous.
-    pub(super) async fn context(&mut self) -> Result<Arc<Context>, End> {
+    pub(super) async fn context(&mut self) -> Result<Arc<Context>, CloseReason> {
         if self.context.is_none() {
-            Box::pin(self.login(Claim::default())).await?;
+            Box::pin(self.login(SaslLogin::default())).await?;
         }
         let context = self.context.as_ref().expect("a successful login sets the context");
         if context.session.time_left() == Some(Duration::ZERO) {
-            return Err(End::Refused("the client's credentials have expired or were removed".into()));
+            return Err(CloseReason::Rejected(
+                "the client's credentials have expired or were removed".into(),
+            ));
         }
         Ok(Arc::clone(context))
     }
@@ -106,7 +108,7 @@ impl Authentication {
         mechanism: Mechanism,
         message: &[u8],
         out: &mut BytesMut,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         self.on_message(mechanism, message).await?;
         out.put_u32(0);
         Ok(())
@@ -117,7 +119,7 @@ impl Authentication {
         header: &Header,
         mut body: Bytes,
         out: &mut BytesMut,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         let wanted = SaslHandshakeRequestData::read(&mut body, header.version)?.mechanism;
         let found = MECHANISMS.iter().find(|(name, _)| *name == wanted.as_str());
         self.handshake = found.map(|&(_, mechanism)| Handshake { mechanism, is_bare: header.version == 0 });
@@ -134,17 +136,21 @@ impl Authentication {
         header: &Header,
         mut body: Bytes,
         out: &mut BytesMut,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         let message = SaslAuthenticateRequestData::read(&mut body, header.version)?.auth_bytes;
         let outcome = match self.handshake.take() {
             Some(handshake) => match self.on_message(handshake.mechanism, &message).await {
                 Ok(()) => Ok(()),
-                Err(LoginError::Refused(reason)) => Err(Refusal::new(Code::SaslAuthenticationFailed, reason)),
+                Err(LoginError::Rejected(reason)) => {
+                    Err(KafkaError::new(Code::SaslAuthenticationFailed, reason))
+                }
                 Err(unavailable) => return Err(unavailable.into()),
             },
-            None => Err(Refusal::new(Code::IllegalSaslState, "SaslAuthenticate must follow SaslHandshake")),
+            None => {
+                Err(KafkaError::new(Code::IllegalSaslState, "SaslAuthenticate must follow SaslHandshake"))
+            }
         };
-        let (error_code, error_message) = told(&outcome);
+        let (error_code, error_message) = error_fields(&outcome);
         let context = self.context.as_ref().filter(|_| outcome.is_ok());
         let time_left = context.and_then(|context| context.session.time_left());
         let response = SaslAuthenticateResponseData {
@@ -156,31 +162,31 @@ impl Authentication {
             ..Default::default()
         };
         header.answer(out, |out, version| response.write(out, version))?;
-        outcome.map_err(|refusal| End::Refused(refusal.message))
+        outcome.map_err(|error| CloseReason::Rejected(error.message))
     }
 
     async fn on_message(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), LoginError> {
-        self.login(mechanism.read(message).map_err(LoginError::Refused)?).await
+        self.login(mechanism.read(message).map_err(LoginError::Rejected)?).await
     }
 
     /// Logs the client in or, if it already has a session, renews the session's credentials.
-    async fn login(&mut self, Claim { credentials, namespace }: Claim) -> Result<(), LoginError> {
+    async fn login(&mut self, SaslLogin { credentials, namespace }: SaslLogin) -> Result<(), LoginError> {
         let login = Login { credentials, original: None };
-        let namespace = namespace.unwrap_or_else(|| self.front.config.namespace.clone());
+        let namespace = namespace.unwrap_or_else(|| self.handler.config.namespace.clone());
         if let Some(context) = &self.context {
             if context.namespace != namespace {
-                return Err(LoginError::Refused("renewed credentials must name the same namespace".into()));
+                return Err(LoginError::Rejected("renewed credentials must name the same namespace".into()));
             }
             return Ok(context.session.renew(login).await?);
         }
-        let service = Arc::clone(&self.front.service);
+        let service = Arc::clone(&self.handler.service);
         let session = Session::login(&service, login, &self.link).await?;
         if service.access.is_on() {
             tokio::spawn(close_at_end(session.clone(), self.uninterruptible.clone(), self.closed.clone()));
         }
-        let front = Arc::clone(&self.front);
+        let handler = Arc::clone(&self.handler);
         self.context =
-            Some(Arc::new(Context { front, service, link: self.link.clone(), session, namespace }));
+            Some(Arc::new(Context { handler, service, link: self.link.clone(), session, namespace }));
         Ok(())
     }
 }

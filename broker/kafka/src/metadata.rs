@@ -23,14 +23,14 @@ use magnetar_proto::kafka::messages::metadata_response::{
 };
 use magnetar_proto::kafka::{Code, Text, id_of, text, uuid};
 
-use super::context::{Context, RECENT, Use};
-use super::nodes::Dialled;
-use super::refusal::{Refusal, told};
-use super::state::{Described, shard_topic};
+use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
+use super::error::{KafkaError, error_fields};
+use super::nodes::Endpoint;
+use super::state::{TopicDescription, shard_topic};
 
 /// The lookup result for one requested topic: the name for the response, the topic id, and the description or
 /// error.
-type Found = (Option<Text>, u128, Result<Described, Refusal>);
+type TopicLookup = (Option<Text>, u128, Result<TopicDescription, KafkaError>);
 
 impl Context {
     pub(super) async fn metadata(
@@ -39,29 +39,29 @@ impl Context {
         header: &Header,
     ) -> MetadataResponseData {
         let found = match request.topics.filter(|topics| header.version > 0 || !topics.is_empty()) {
-            Some(mut asked) => {
+            Some(mut requested) => {
                 let mut seen = HashSet::new();
-                asked.retain(|topic| seen.insert((topic.name.clone(), topic.topic_id)));
-                let find = |asked| self.find(asked, request.allow_auto_topic_creation);
-                stream::iter(asked).map(find).buffered(TOPICS_AT_A_TIME).collect().await
+                requested.retain(|topic| seen.insert((topic.name.clone(), topic.topic_id)));
+                let find = |requested| self.find(requested, request.allow_auto_topic_creation);
+                stream::iter(requested).map(find).buffered(TOPICS_AT_A_TIME).collect().await
             }
             None => match self.all_topics().await {
                 Ok(all) => all
                     .into_iter()
-                    .map(|topic| (Some(text(self.spelled(&topic.name))), topic.id, Ok(topic)))
+                    .map(|topic| (Some(text(self.short_name(&topic.name))), topic.id, Ok(topic)))
                     .collect(),
                 // Clients ignore a response without brokers and keep their cached metadata. A normal response
                 // with no topics would mean that all topics were deleted.
                 Err(_) => return MetadataResponseData::default(),
             },
         };
-        let found: Vec<Found> = found;
+        let found: Vec<TopicLookup> = found;
         let described = found.iter().filter_map(|(.., described)| described.as_ref().ok());
         let partitions = Vec::from_iter(
             described.flat_map(|topic| (0..topic.partitions()).filter_map(|number| topic.partition(number))),
         );
         let (mut owners, nodes) = (self.owners(partitions).await.into_iter(), self.nodes());
-        let topic = |(name, id, described): Found| {
+        let topic = |(name, id, described): TopicLookup| {
             let partition = |partition_index| {
                 let leader = owners.next().flatten().and_then(|owner| Some(nodes.get(&*owner)?.id));
                 MetadataResponsePartition {
@@ -73,9 +73,9 @@ impl Context {
                     ..Default::default()
                 }
             };
-            let described = described.map_err(|refusal| refusal.again_as(Code::LeaderNotAvailable));
+            let described = described.map_err(|error| error.with_retriable_code(Code::LeaderNotAvailable));
             MetadataResponseTopic {
-                error_code: told(&described).0,
+                error_code: error_fields(&described).0,
                 // The topic name may be null only from version 12 on.
                 name: name.or((header.version < 12).then(Text::default)),
                 topic_id: uuid(described.as_ref().map_or(id, |topic| topic.id)),
@@ -83,7 +83,7 @@ impl Context {
                 ..Default::default()
             }
         };
-        let broker = |node: &Dialled| MetadataResponseBroker {
+        let broker = |node: &Endpoint| MetadataResponseBroker {
             node_id: node.id,
             host: text(&node.host),
             port: node.port,
@@ -94,20 +94,20 @@ impl Context {
             brokers: nodes.values().map(broker).collect(),
             cluster_id: Some(text(&self.service.config.cluster)),
             // Every broker accepts the requests that Kafka sends to its controller.
-            controller_id: self.front.node.id,
+            controller_id: self.handler.node.id,
             ..Default::default()
         }
     }
 
-    async fn find(&self, asked: MetadataRequestTopic, creates: bool) -> Found {
-        let id = id_of(asked.topic_id);
-        let Some(name) = asked.name.filter(|name| id == 0 || !name.as_str().is_empty()) else {
-            let described = self.by_id(id, Use::See).await;
-            return (described.as_ref().ok().map(|topic| text(self.spelled(&topic.name))), id, described);
+    async fn find(&self, requested: MetadataRequestTopic, creates: bool) -> TopicLookup {
+        let id = id_of(requested.topic_id);
+        let Some(name) = requested.name.filter(|name| id == 0 || !name.as_str().is_empty()) else {
+            let described = self.by_id(id, Operation::Describe).await;
+            return (described.as_ref().ok().map(|topic| text(self.short_name(&topic.name))), id, described);
         };
-        let described = match self.described(name.as_str(), Use::See, Duration::ZERO).await {
-            Err(refusal) if creates && refusal.code == Code::UnknownTopicOrPartition => {
-                self.create_by_use(name.as_str()).await
+        let described = match self.described(name.as_str(), Operation::Describe, Duration::ZERO).await {
+            Err(error) if creates && error.code == Code::UnknownTopicOrPartition => {
+                self.auto_create(name.as_str()).await
             }
             described => described,
         };
@@ -116,21 +116,21 @@ impl Context {
 
     /// Finds a topic by id. Searches the connection's namespace, and the topics that any client has named on
     /// this broker.
-    pub(super) async fn by_id(&self, id: u128, to: Use) -> Result<Described, Refusal> {
-        if self.front.kafka.topic_of_id(id).is_none() {
+    pub(super) async fn by_id(&self, id: u128, operation: Operation) -> Result<TopicDescription, KafkaError> {
+        if self.handler.kafka.topic_of_id(id).is_none() {
             self.all_topics().await?;
         }
-        let topic = self.front.kafka.topic_of_id(id).ok_or(Code::UnknownTopicId)?;
-        match self.described(topic.as_str(), to, Duration::ZERO).await {
+        let topic = self.handler.kafka.topic_of_id(id).ok_or(Code::UnknownTopicId)?;
+        match self.described(topic.as_str(), operation, Duration::ZERO).await {
             Ok(described) if described.id == id => Ok(described),
-            Err(refusal) if refusal.code != Code::UnknownTopicOrPartition => Err(refusal),
+            Err(error) if error.code != Code::UnknownTopicOrPartition => Err(error),
             _ => Err(Code::UnknownTopicId.into()),
         }
     }
 
     /// Returns all topics in the connection's namespace, or an empty list if the caller has no permission to
     /// list them.
-    pub(super) async fn all_topics(&self) -> Result<Vec<Described>, Refusal> {
+    pub(super) async fn all_topics(&self) -> Result<Vec<TopicDescription>, KafkaError> {
         match self
             .check(
                 Permission::Lookup(Scope::Namespace(self.namespace.clone())),
@@ -138,7 +138,7 @@ impl Context {
             )
             .await
         {
-            Err(refusal) if refusal.code == Code::TopicAuthorizationFailed => return Ok(Vec::new()),
+            Err(error) if error.code == Code::TopicAuthorizationFailed => return Ok(Vec::new()),
             checked => checked?,
         }
         let names = |all: &[TopicName]| {
@@ -158,7 +158,7 @@ impl Context {
                     return Ok(None);
                 }
             }
-            self.front.kafka.describe(&topic, RECENT).await
+            self.handler.kafka.describe(&topic, DESCRIPTION_AGE_MAX).await
         };
         let all: Vec<_> = stream::iter(names).map(describe).buffered(TOPICS_AT_A_TIME).collect().await;
         Ok(all.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?)
@@ -169,22 +169,22 @@ impl Context {
         request: DescribeClusterRequestData,
         _: &Header,
     ) -> DescribeClusterResponseData {
-        const OF_BROKERS: i8 = 1;
-        let broker = |node: Dialled| DescribeClusterBroker {
+        const ENDPOINT_TYPE_BROKERS: i8 = 1;
+        let broker = |node: Endpoint| DescribeClusterBroker {
             broker_id: node.id,
             host: text(node.host),
             port: node.port,
             ..Default::default()
         };
         DescribeClusterResponseData {
-            error_code: if request.endpoint_type == OF_BROKERS {
+            error_code: if request.endpoint_type == ENDPOINT_TYPE_BROKERS {
                 Code::None
             } else {
                 Code::MismatchedEndpointType
             }
             .code(),
             cluster_id: text(&self.service.config.cluster),
-            controller_id: self.front.node.id,
+            controller_id: self.handler.node.id,
             brokers: self.nodes().into_values().map(broker).collect(),
             ..Default::default()
         }
@@ -200,10 +200,10 @@ impl Context {
             let found = self
                 .coordinating(key.as_str(), request.key_type)
                 .await
-                .map_err(|refusal| refusal.again_as(Code::CoordinatorNotAvailable));
-            let (error_code, error_message) = told(&found);
-            let Dialled { id, host, port } =
-                found.unwrap_or(Dialled { id: -1, host: String::new(), port: -1 });
+                .map_err(|error| error.with_retriable_code(Code::CoordinatorNotAvailable));
+            let (error_code, error_message) = error_fields(&found);
+            let Endpoint { id, host, port } =
+                found.unwrap_or(Endpoint { id: -1, host: String::new(), port: -1 });
             coordinators.push(Coordinator {
                 key,
                 node_id: id,
@@ -229,21 +229,21 @@ impl Context {
         }
     }
 
-    async fn coordinating(&self, key: &str, kind: i8) -> Result<Dialled, Refusal> {
-        const OF_GROUP: i8 = 0;
-        if kind != OF_GROUP {
+    async fn coordinating(&self, key: &str, kind: i8) -> Result<Endpoint, KafkaError> {
+        const KEY_TYPE_GROUP: i8 = 0;
+        if kind != KEY_TYPE_GROUP {
             // Clients would retry on any other error code until they time out.
-            return Err(Refusal::new(
+            return Err(KafkaError::new(
                 Code::TransactionalIdAuthorizationFailed,
                 "Magnetar does not support transactions; do not set transactional.id",
             ));
         }
         let topic = shard_topic(self.group(key).await?.shard());
-        self.front
+        self.handler
             .kafka
             .prepare_groups()
             .await
-            .map_err(|error| Refusal::new(Code::CoordinatorNotAvailable, error))?;
+            .map_err(|error| KafkaError::new(Code::CoordinatorNotAvailable, error))?;
         let owner = self.owners(vec![topic]).await.pop().flatten();
         Ok(owner.and_then(|owner| self.nodes().remove(&*owner)).ok_or(Code::CoordinatorNotAvailable)?)
     }

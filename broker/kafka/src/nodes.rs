@@ -15,16 +15,17 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 
 /// The metadata key prefix under which the node id of every past and present broker address is stored.
-const NUMBERS: &str = "/magnetar/kafka/nodes";
-const COUNTER: &str = "/counters/kafka-node";
+const NODE_IDS_PREFIX: &str = "/magnetar/kafka/nodes";
+/// The metadata key of the counter that allocates node ids.
+const NODE_ID_COUNTER: &str = "/counters/kafka-node";
 
 /// The key of the Kafka node among the protocols in a broker's registration.
 const PROTOCOL: &str = "magnetar-kafka";
 
 /// Timeout for finding the owner of a bundle that is moving. After the timeout its partitions are reported
 /// without a leader, and clients retry.
-const PATIENCE: Duration = Duration::from_secs(1);
-const BUNDLES_AT_A_TIME: usize = 64;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const CONCURRENT_LOOKUPS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Node {
@@ -45,15 +46,17 @@ impl Node {
         if config.membership == Membership::Alone {
             return Ok(node);
         }
-        let key =
-            format!("{NUMBERS}/{}", encode(&node.address(false).or(node.address(true)).unwrap_or_default()));
+        let key = format!(
+            "{NODE_IDS_PREFIX}/{}",
+            encode(&node.address(false).or(node.address(true)).unwrap_or_default())
+        );
         loop {
             if let Some(found) = metadata.get(&key).await? {
                 let corrupt =
                     |error: serde_json::Error| StoreError::Corrupt { key, reason: error.to_string() };
                 return Ok(Node { id: serde_json::from_slice(&found.bytes).map_err(corrupt)?, ..node });
             }
-            let id = metadata.next_sequence(COUNTER).await? + 1;
+            let id = metadata.next_sequence(NODE_ID_COUNTER).await? + 1;
             match metadata.put(&key, id.to_string().into(), Expect::Missing).await {
                 Ok(_) | Err(MetadataError::Conflict { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -74,7 +77,7 @@ impl Node {
 
 /// A broker's node id, with the host and port that one client can connect to.
 #[derive(Clone, Debug)]
-pub(super) struct Dialled {
+pub(super) struct Endpoint {
     pub(super) id: i32,
     pub(super) host: String,
     pub(super) port: i32,
@@ -84,12 +87,12 @@ impl Context {
     /// Returns the listener that accepted this connection, in the format of Kafka's `advertised.listeners`.
     pub(super) fn listener(&self) -> String {
         let name = if self.link.is_encrypted { "SSL" } else { "PLAINTEXT" };
-        format!("{name}://{}", self.front.node.address(self.link.is_encrypted).unwrap_or_default())
+        format!("{name}://{}", self.handler.node.address(self.link.is_encrypted).unwrap_or_default())
     }
 
     /// Returns the brokers that have the same kind of listener (plaintext or TLS) as this connection, keyed
     /// by their HTTP URL.
-    pub(super) fn nodes(&self) -> BTreeMap<String, Dialled> {
+    pub(super) fn nodes(&self) -> BTreeMap<String, Endpoint> {
         let registered =
             self.service.cluster.as_ref().map(|cluster| cluster.directory().now()).unwrap_or_default();
         let others = registered.values().filter_map(|record| {
@@ -98,13 +101,13 @@ impl Context {
                 serde_json::from_str(record.protocols.get(PROTOCOL)?).ok()?,
             ))
         });
-        let dialled = |(url, node): (String, Node)| {
+        let endpoint = |(url, node): (String, Node)| {
             let (host, port) = node.addresses[usize::from(self.link.is_encrypted)].clone()?;
-            Some((url, Dialled { id: node.id, host, port: port.into() }))
+            Some((url, Endpoint { id: node.id, host, port: port.into() }))
         };
         others
-            .chain([(self.service.advertised.http_url.clone(), self.front.node.clone())])
-            .filter_map(dialled)
+            .chain([(self.service.advertised.http_url.clone(), self.handler.node.clone())])
+            .filter_map(endpoint)
             .collect()
     }
 
@@ -114,17 +117,19 @@ impl Context {
         let (service, own) = (&self.service, Arc::<str>::from(&*self.service.advertised.http_url));
         let Some(cluster) = &service.cluster else { return vec![Some(own); topics.len()] };
         // Only one topic per bundle is looked up.
-        let (mut cuts, mut asked, mut bundles) = (HashMap::new(), HashMap::new(), Vec::new());
+        let (mut boundaries_by_namespace, mut requested, mut bundles) =
+            (HashMap::new(), HashMap::new(), Vec::new());
         for topic in &topics {
             let namespace = topic.namespace();
-            if !cuts.contains_key(namespace) {
-                let cut = tokio::time::timeout(PATIENCE, cluster.boundaries().get(namespace)).await;
-                cuts.insert(namespace.clone(), cut.ok().and_then(Result::ok));
+            if !boundaries_by_namespace.contains_key(namespace) {
+                let boundaries =
+                    tokio::time::timeout(LOOKUP_TIMEOUT, cluster.boundaries().get(namespace)).await;
+                boundaries_by_namespace.insert(namespace.clone(), boundaries.ok().and_then(Result::ok));
             }
-            let bundle = cuts[namespace]
+            let bundle = boundaries_by_namespace[namespace]
                 .as_ref()
-                .map(|cut| (namespace.clone(), cut.bundles.of_hash(topic.bundle_hash())));
-            asked.extend(
+                .map(|boundaries| (namespace.clone(), boundaries.bundles.of_hash(topic.bundle_hash())));
+            requested.extend(
                 bundle
                     .clone()
                     .filter(|_| !service.ownership.is_owned(topic))
@@ -138,12 +143,13 @@ impl Context {
                 // The lookup runs in its own task, so that the timeout does not cancel the acquisition of a
                 // bundle.
                 let serving = tokio::spawn(async move { service.serving(&topic).await });
-                let owner = tokio::time::timeout(PATIENCE, serving).await.ok().and_then(Result::ok).flatten();
+                let owner =
+                    tokio::time::timeout(LOOKUP_TIMEOUT, serving).await.ok().and_then(Result::ok).flatten();
                 (bundle, owner.map(|owner| Arc::from(owner.http_url)))
             }
         };
         let found: HashMap<_, _> =
-            stream::iter(asked).map(look_up).buffer_unordered(BUNDLES_AT_A_TIME).collect().await;
+            stream::iter(requested).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS_MAX).collect().await;
         let owner = |(topic, bundle): (&TopicName, Option<_>)| match service.ownership.is_owned(topic) {
             true => Some(Arc::clone(&own)),
             false => found.get(&bundle?)?.clone(),

@@ -17,8 +17,8 @@ use magnetar_proto::kafka::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponseData, ListOffsetsTopicResponse,
 };
 
-use super::context::{Context, Opened, Use};
-use super::refusal::{Refusal, TRY_AGAIN, told};
+use super::context::{Context, OpenPartition, Operation};
+use super::error::{KafkaError, RETRIABLE, error_fields};
 use super::settings;
 
 /// Special values of the timestamp in a ListOffsets request.
@@ -29,7 +29,7 @@ const EARLIEST_LOCAL: i64 = -4;
 
 /// Timeout for a search by timestamp, which may have to read many entries if their timestamps are out of
 /// order.
-const SEARCH_MAX: Duration = Duration::from_secs(20);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The value that a response carries for a missing offset or timestamp.
 const NONE: i64 = -1;
@@ -45,7 +45,8 @@ impl Context {
             let name = topic.name.as_str();
             let one = |(partition_index, time)| async move {
                 let found = self.offset(name, partition_index, time).await;
-                let (error_code, (offset, timestamp)) = (told(&found).0, found.unwrap_or((NONE, NONE)));
+                let (error_code, (offset, timestamp)) =
+                    (error_fields(&found).0, found.unwrap_or((NONE, NONE)));
                 ListOffsetsPartitionResponse {
                     partition_index,
                     error_code,
@@ -54,9 +55,10 @@ impl Context {
                     ..Default::default()
                 }
             };
-            let asked =
-                Vec::from_iter(topic.partitions.iter().map(|asked| (asked.partition_index, asked.timestamp)));
-            let partitions = stream::iter(asked).map(one).buffered(TOPICS_AT_A_TIME).collect().await;
+            let requested = Vec::from_iter(
+                topic.partitions.iter().map(|requested| (requested.partition_index, requested.timestamp)),
+            );
+            let partitions = stream::iter(requested).map(one).buffered(TOPICS_AT_A_TIME).collect().await;
             topics.push(ListOffsetsTopicResponse { name: topic.name, partitions, ..Default::default() });
         }
         ListOffsetsResponseData { topics, ..Default::default() }
@@ -64,12 +66,13 @@ impl Context {
 
     /// Resolves one ListOffsets query. Returns the offset and, for a search by timestamp, the timestamp of
     /// the record that was found.
-    async fn offset(&self, name: &str, number: i32, time: i64) -> Result<(i64, i64), Refusal> {
-        let to = if time >= 0 || time == LARGEST_TIME { Use::Consume } else { Use::See };
+    async fn offset(&self, name: &str, number: i32, time: i64) -> Result<(i64, i64), KafkaError> {
+        let operation =
+            if time >= 0 || time == LARGEST_TIME { Operation::Consume } else { Operation::Describe };
         let mut reader = self
-            .open(name, number, to, |opened| async move { Ok(opened.handle.index_reader().await?) })
+            .open(name, number, operation, |opened| async move { Ok(opened.handle.index_reader().await?) })
             .await?;
-        let bounds = reader.bounds().ok_or(TRY_AGAIN)?;
+        let bounds = reader.bounds().ok_or(RETRIABLE)?;
         let search = match time {
             LATEST => return Ok((bounds.end.cast_signed(), NONE)),
             EARLIEST | EARLIEST_LOCAL => return Ok((bounds.start.cast_signed(), NONE)),
@@ -77,7 +80,8 @@ impl Context {
             0.. => reader.first_since(time.unsigned_abs()).boxed(),
             _ => return Ok((NONE, NONE)),
         };
-        let found = tokio::time::timeout(SEARCH_MAX, search).await.map_err(|_| Code::RequestTimedOut)??;
+        let found =
+            tokio::time::timeout(SEARCH_TIMEOUT, search).await.map_err(|_| Code::RequestTimedOut)??;
         Ok(found.map_or((NONE, NONE), |(index, time)| (index.cast_signed(), time)))
     }
 
@@ -89,20 +93,20 @@ impl Context {
         let mut topics = Vec::new();
         for topic in request.topics {
             let mut partitions = Vec::new();
-            for asked in topic.partitions {
-                let (name, partition_index) = (topic.name.as_str(), asked.partition_index);
-                let delete = self.open(name, partition_index, Use::Administer, |opened| {
-                    self.delete_before(opened, asked.offset)
+            for requested in topic.partitions {
+                let (name, partition_index) = (topic.name.as_str(), requested.partition_index);
+                let delete = self.open(name, partition_index, Operation::Administer, |opened| {
+                    self.delete_before(opened, requested.offset)
                 });
                 // NOT_LEADER_OR_FOLLOWER makes the client find the new leader and retry there.
                 let start =
-                    self.audited("DeleteRecords", name, delete).await.map_err(|refusal| match refusal.code {
-                        Code::RequestTimedOut => Refusal { code: TRY_AGAIN, ..refusal },
-                        _ => refusal,
+                    self.audited("DeleteRecords", name, delete).await.map_err(|error| match error.code {
+                        Code::RequestTimedOut => KafkaError { code: RETRIABLE, ..error },
+                        _ => error,
                     });
                 partitions.push(DeleteRecordsPartitionResult {
                     partition_index,
-                    error_code: told(&start).0,
+                    error_code: error_fields(&start).0,
                     low_watermark: start.unwrap_or(NONE),
                     ..Default::default()
                 });
@@ -113,11 +117,11 @@ impl Context {
     }
 
     /// Deletes the partition's records before `offset`, and returns the new start offset.
-    async fn delete_before(&self, opened: Opened, offset: i64) -> Result<i64, Refusal> {
+    async fn delete_before(&self, opened: OpenPartition, offset: i64) -> Result<i64, KafkaError> {
         let (own, _) = self.policies_of(&opened.topic.whole()).await?;
         if !settings::allows_deleting_records(&settings::stored(&own)) {
             let reason = "records cannot be deleted while cleanup.policy is compact; add delete to it";
-            return Err(Refusal::new(Code::PolicyViolation, reason));
+            return Err(KafkaError::new(Code::PolicyViolation, reason));
         }
         let bounds = *opened.handle.index().await?.borrow();
         let start = if offset == LATEST { Some(bounds.end) } else { u64::try_from(offset).ok() };

@@ -21,57 +21,57 @@ use magnetar_proto::kafka::produce::Produce;
 use magnetar_proto::kafka::{Code, Text, text};
 use tokio::sync::{mpsc, watch};
 
-use super::NAMED_MAX;
-use super::connection::End;
-use super::context::{Context, Opened, Use};
-use super::refusal::{Refusal, TRY_AGAIN, told};
-use super::settings::ForProducers;
+use super::REQUEST_ITEMS_MAX;
+use super::connection::CloseReason;
+use super::context::{Context, OpenPartition, Operation};
+use super::error::{KafkaError, RETRIABLE, error_fields};
+use super::settings::ProduceSettings;
 
 /// Maximum number of batches per connection that await a response. At this limit the connection stops reading
 /// requests.
 const PENDING_MAX: u64 = 1_000;
 
 /// Timeout after which a connection closes its producer on a partition that it has not written to.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const IDLE_PRODUCER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time within which the batches that a client pipelined behind a rejected batch are expected to arrive.
-const FOLLOWERS_TIME: Duration = Duration::from_secs(5);
+const PIPELINED_BATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of producer ids that a broker reserves at a time.
-const IDS: u64 = 1_000;
-const IDS_COUNTER: &str = "/counters/kafka-producer";
+const PRODUCER_ID_BLOCK_SIZE: u64 = 1_000;
+const PRODUCER_ID_COUNTER: &str = "/counters/kafka-producer";
 
 /// A topic name as the client wrote it, and a partition number.
 type Key = (Text, i32);
 
 struct Session {
-    opened: Opened,
+    opened: OpenPartition,
     id: u64,
     producer: Producer,
     converter: Converter,
-    settings: ForProducers,
+    settings: ProduceSettings,
     bounds: watch::Receiver<Bounds>,
     used_at: Duration,
 }
 
 /// A Produce request that awaits its response. Its batches are numbered consecutively, starting at `first`.
-struct Pending {
+struct PendingRequest {
     header: Header,
-    wants_answer: bool,
+    expects_response: bool,
     deadline: Duration,
     first: u64,
-    slots: Vec<Slot>,
+    slots: Vec<PendingBatch>,
 }
 
-struct Slot {
+struct PendingBatch {
     key: Key,
     sequence: Option<Sequence>,
     start: i64,
     append_time_ms: i64,
-    outcome: Option<Result<u64, Refusal>>,
+    outcome: Option<Result<u64, KafkaError>>,
 }
 
-pub(super) struct Producing {
+pub(super) struct ProduceState {
     /// The client's address.
     peer: String,
     /// The channel on which the producers of all partitions report results. The tag of a result is the
@@ -79,14 +79,14 @@ pub(super) struct Producing {
     sender: mpsc::UnboundedSender<ProducerEvent>,
     events: mpsc::UnboundedReceiver<ProducerEvent>,
     sessions: HashMap<Key, Session>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingRequest>,
 
     next_session: u64,
     next_batch: u64,
-    /// For each partition, the sequence of an idempotent producer's first batch that failed and must be
-    /// resent, and the time of the failure. The partition has no state for that producer yet, so it would
-    /// accept the later batches out of order.
-    unbegun: HashMap<Key, (Sequence, Duration)>,
+    /// The sequence and failure time of an idempotent producer's first batch that must be resent, by
+    /// partition. The partition has no state for that producer yet, so it would accept the later batches out
+    /// of order.
+    failed_first_batches: HashMap<Key, (Sequence, Duration)>,
     now: Duration,
 }
 
@@ -95,11 +95,21 @@ pub(super) fn owned((topic, number): &Key) -> Key {
     (text(topic.as_str()), *number)
 }
 
-impl Producing {
+impl ProduceState {
     pub(super) fn new(peer: String) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
-        let (sessions, pending, unbegun, now) = Default::default();
-        Producing { peer, sender, events, sessions, pending, next_session: 0, next_batch: 0, unbegun, now }
+        let (sessions, pending, failed_first_batches, now) = Default::default();
+        ProduceState {
+            peer,
+            sender,
+            events,
+            sessions,
+            pending,
+            next_session: 0,
+            next_batch: 0,
+            failed_first_batches,
+            now,
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -111,15 +121,15 @@ impl Producing {
     /// no capacity for the batch.
     pub(super) async fn produce(&mut self, context: &Context, header: Header, request: Produce) {
         self.now = context.service.clock.now();
-        self.hear_rest();
+        self.drain_events();
         let keys = request.partitions.iter().map(|partition| (partition.topic.clone(), partition.index));
         let unopened = match keys.filter(|key| !self.sessions.contains_key(key)).collect::<HashSet<_>>() {
             missing if missing.is_empty() => HashMap::new(),
             missing => Box::pin(self.open(context, missing)).await,
         };
-        let mut pending = Pending {
+        let mut pending = PendingRequest {
             header,
-            wants_answer: request.acks != 0,
+            expects_response: request.acks != 0,
             deadline: self.now + Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into()),
             first: self.next_batch,
             slots: Vec::with_capacity(request.partitions.len()),
@@ -127,16 +137,16 @@ impl Producing {
         for partition in request.partitions {
             let key = (partition.topic, partition.index);
             let sequence = batch::Header::read(&partition.batch).ok().and_then(|header| header.sequence);
-            let mut slot = Slot { key, sequence, start: -1, append_time_ms: -1, outcome: None };
+            let mut slot = PendingBatch { key, sequence, start: -1, append_time_ms: -1, outcome: None };
             let sent = match unopened.get(&slot.key) {
                 _ if !(-1..=1).contains(&request.acks) => {
-                    Err(Refusal::new(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1"))
+                    Err(KafkaError::new(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1"))
                 }
-                Some(refusal) => Err(refusal.clone()),
+                Some(error) => Err(error.clone()),
                 None => self.publish(context, &mut slot, partition.batch).await,
             };
-            if let Err(refusal) = sent {
-                slot.refuse(refusal, &mut self.unbegun, self.now);
+            if let Err(error) = sent {
+                slot.fail(error, &mut self.failed_first_batches, self.now);
             }
             pending.slots.push(slot);
             self.next_batch += 1;
@@ -146,21 +156,21 @@ impl Producing {
 
     /// Opens a producer on each of the `missing` partitions. Returns the errors of the partitions that could
     /// not be opened.
-    async fn open(&mut self, context: &Context, missing: HashSet<Key>) -> HashMap<Key, Refusal> {
-        if self.sessions.len() + missing.len() > NAMED_MAX {
-            let full = Refusal::new(
-                TRY_AGAIN,
-                format!("a connection may write to at most {NAMED_MAX} partitions within one minute"),
+    async fn open(&mut self, context: &Context, missing: HashSet<Key>) -> HashMap<Key, KafkaError> {
+        if self.sessions.len() + missing.len() > REQUEST_ITEMS_MAX {
+            let full = KafkaError::new(
+                RETRIABLE,
+                format!("a connection may write to at most {REQUEST_ITEMS_MAX} partitions within one minute"),
             );
             return missing.into_iter().map(|key| (key, full.clone())).collect();
         }
         let (peer, sender, now) = (&self.peer, &self.sender, self.now);
         let open = |(key, id): (Key, u64)| async move {
-            let enter = |opened: Opened| async move {
+            let enter = |opened: OpenPartition| async move {
                 // The schema is checked first, so that a topic that rejects Kafka producers is not indexed
                 // needlessly.
                 context.service.producer_schema(&opened.topic, None).await?;
-                let settings = context.for_producers(&opened.topic).await?;
+                let settings = context.produce_settings(&opened.topic).await?;
                 let bounds = opened.handle.index().await?;
                 let converter = opened.handle.converter().await?;
                 let options = ProducerOptions {
@@ -177,47 +187,55 @@ impl Producing {
                         .await?;
                 Ok(Session { opened, id, producer, converter, settings, bounds, used_at: now })
             };
-            let session = context.open(key.0.as_str(), key.1, Use::Produce, enter).await;
+            let session = context.open(key.0.as_str(), key.1, Operation::Produce, enter).await;
             (key, session)
         };
         let numbered = Vec::from_iter(missing.into_iter().zip(self.next_session..));
         self.next_session += numbered.len() as u64;
         let opened: Vec<_> =
             stream::iter(numbered).map(open).buffer_unordered(TOPICS_AT_A_TIME).collect().await;
-        let mut refusals = HashMap::new();
+        let mut errors = HashMap::new();
         for (key, session) in opened {
             match session {
                 Ok(session) => drop(self.sessions.insert(owned(&key), session)),
-                Err(refusal) => drop(refusals.insert(key, refusal)),
+                Err(error) => drop(errors.insert(key, error)),
             }
         }
-        refusals
+        errors
     }
 
-    async fn publish(&mut self, context: &Context, slot: &mut Slot, mut batch: Bytes) -> Result<(), Refusal> {
-        let session = self
-            .sessions
-            .get_mut(&slot.key)
-            .expect("the session was opened for this request, and only `receive_events` and `on_tick` remove \
-                 sessions");
-        if context.recheck(&mut session.opened, Use::Produce).await? {
-            session.settings = context.for_producers(&session.opened.topic).await.unwrap_or(session.settings);
+    async fn publish(
+        &mut self,
+        context: &Context,
+        slot: &mut PendingBatch,
+        mut batch: Bytes,
+    ) -> Result<(), KafkaError> {
+        let session = self.sessions.get_mut(&slot.key).expect(
+            "the session was opened for this request, and only `receive_events` and `on_tick` remove \
+                 sessions",
+        );
+        if context.recheck(&mut session.opened, Operation::Produce).await? {
+            session.settings =
+                context.produce_settings(&session.opened.topic).await.unwrap_or(session.settings);
         }
-        let ForProducers { batch_bytes_max, needs_keys, has_append_time } = session.settings;
+        let ProduceSettings { batch_bytes_max, needs_keys, has_append_time } = session.settings;
         if batch.len() > batch_bytes_max {
             let reason = format!(
                 "a batch of {} bytes exceeds the topic's max.message.bytes of {batch_bytes_max}",
                 batch.len()
             );
-            return Err(Refusal::new(Code::MessageTooLarge, reason));
+            return Err(KafkaError::new(Code::MessageTooLarge, reason));
         }
         let header = batch::verify_checksum(&batch)?;
         batch = session.converter.check_records(header, batch, needs_keys).await??;
-        if let Some((sequence, (first, _))) = header.sequence.zip(self.unbegun.get(&slot.key)) {
+        if let Some((sequence, (first, _))) = header.sequence.zip(self.failed_first_batches.get(&slot.key)) {
             if sequence.first > 0 && (Sequence { first: 0, ..sequence }) == *first {
-                return Err(Refusal::new(TRY_AGAIN, "the producer's first batch failed and must be resent before its later batches"));
+                return Err(KafkaError::new(
+                    RETRIABLE,
+                    "the producer's first batch failed and must be resent before its later batches",
+                ));
             }
-            self.unbegun.remove(&slot.key);
+            self.failed_first_batches.remove(&slot.key);
         }
         if has_append_time {
             slot.append_time_ms = context.service.clock.unix_ms().cast_signed();
@@ -230,13 +248,13 @@ impl Producing {
     }
 
     /// Waits for at least one producer event, and applies all events that are queued. Cancel-safe.
-    pub(super) async fn hear(&mut self) {
+    pub(super) async fn receive_events(&mut self) {
         let event = self.events.recv().await.expect("`self` holds a sender, so the channel stays open");
         self.on_event(event);
-        self.hear_rest();
+        self.drain_events();
     }
 
-    fn hear_rest(&mut self) {
+    fn drain_events(&mut self) {
         while let Ok(event) = self.events.try_recv() {
             self.on_event(event);
         }
@@ -257,16 +275,20 @@ impl Producing {
         let Some(slot) = slot else { return };
         match result {
             Ok(stored) => {
-                _ = slot.outcome.get_or_insert(Ok(stored.index.expect("only indexed topics accept Kafka batches, so a stored batch has an index")))
+                _ = slot.outcome.get_or_insert(Ok(stored
+                    .index
+                    .expect("only indexed topics accept Kafka batches, so a stored batch has an index")))
             }
-            Err(error @ ClientError::Detached) => slot.refuse(error.into(), &mut self.unbegun, self.now),
+            Err(error @ ClientError::Detached) => {
+                slot.fail(error.into(), &mut self.failed_first_batches, self.now)
+            }
             Err(error) => _ = slot.outcome.get_or_insert(Err(error.into())),
         }
     }
 
     pub(super) fn on_tick(&mut self, now: Duration) {
         self.now = now;
-        self.unbegun.retain(|_, (_, at)| now < *at + FOLLOWERS_TIME);
+        self.failed_first_batches.retain(|_, (_, at)| now < *at + PIPELINED_BATCHES_TIMEOUT);
         for slot in self
             .pending
             .iter_mut()
@@ -274,31 +296,34 @@ impl Producing {
             .flat_map(|pending| &mut pending.slots)
         {
             slot.outcome.get_or_insert_with(|| {
-                Err(Refusal::new(Code::RequestTimedOut, "the request timed out before the batch was stored; the batch may still be stored later"))
+                Err(KafkaError::new(
+                    Code::RequestTimedOut,
+                    "the request timed out before the batch was stored; the batch may still be stored later",
+                ))
             });
         }
         if self.pending.is_empty() {
-            self.sessions.retain(|_, session| now < session.used_at + UNUSED_MAX);
+            self.sessions.retain(|_, session| now < session.used_at + IDLE_PRODUCER_TIMEOUT);
         }
     }
 
     /// Appends the responses of the completed requests to `out`, in request order. Returns whether any
     /// requests are still pending.
-    pub(super) fn answer(&mut self, out: &mut BytesMut) -> Result<bool, End> {
+    pub(super) fn write_responses(&mut self, out: &mut BytesMut) -> Result<bool, CloseReason> {
         while let Some(pending) =
             self.pending.pop_front_if(|pending| pending.slots.iter().all(|slot| slot.outcome.is_some()))
         {
-            if !pending.wants_answer {
-                // With `acks=0` there is no response, so closing the connection is the only way to report an
-                // error.
+            if !pending.expects_response {
+                // A request with `acks=0` has no response, so closing the connection is the only way to
+                // report an error.
                 match pending.slots.into_iter().find_map(|slot| slot.outcome?.err()) {
-                    Some(refusal) => return Err(End::Refused(refusal.message)),
+                    Some(error) => return Err(CloseReason::Rejected(error.message)),
                     None => continue,
                 }
             }
-            let topic = |slots: &[Slot]| TopicProduceResponse {
+            let topic = |slots: &[PendingBatch]| TopicProduceResponse {
                 name: slots[0].key.0.clone(),
-                partition_responses: slots.iter().map(Slot::response).collect(),
+                partition_responses: slots.iter().map(PendingBatch::response).collect(),
                 ..Default::default()
             };
             let responses = pending.slots.chunk_by(|one, next| one.key.0 == next.key.0).map(topic).collect();
@@ -309,18 +334,26 @@ impl Producing {
     }
 }
 
-impl Slot {
-    fn refuse(&mut self, refusal: Refusal, unbegun: &mut HashMap<Key, (Sequence, Duration)>, now: Duration) {
-        let is_repeated = self.outcome.is_none() && refusal.code.is_retriable() && unbegun.len() < NAMED_MAX;
+impl PendingBatch {
+    fn fail(
+        &mut self,
+        error: KafkaError,
+        failed_first_batches: &mut HashMap<Key, (Sequence, Duration)>,
+        now: Duration,
+    ) {
+        let is_repeated = self.outcome.is_none()
+            && error.code.is_retriable()
+            && failed_first_batches.len() < REQUEST_ITEMS_MAX;
         if let Some(sequence) = self.sequence.filter(|sequence| is_repeated && sequence.first == 0) {
-            unbegun.insert(owned(&self.key), (sequence, now));
+            failed_first_batches.insert(owned(&self.key), (sequence, now));
         }
-        self.outcome.get_or_insert(Err(refusal));
+        self.outcome.get_or_insert(Err(error));
     }
 
     fn response(&self) -> PartitionProduceResponse {
-        let outcome = self.outcome.as_ref().expect("a response is built only when every batch has an outcome");
-        let (error_code, error_message) = told(outcome);
+        let outcome =
+            self.outcome.as_ref().expect("a response is built only when every batch has an outcome");
+        let (error_code, error_message) = error_fields(outcome);
         PartitionProduceResponse {
             index: self.key.1,
             error_code,
@@ -348,12 +381,13 @@ impl Context {
         if request.transactional_id.is_some() {
             return refused(Code::TransactionalIdAuthorizationFailed);
         }
-        let mut ids = self.front.producer_ids.lock().await;
+        let mut ids = self.handler.producer_ids.lock().await;
         if ids.is_empty() {
-            let Ok(block) = self.service.metadata.next_sequence(IDS_COUNTER).await else {
+            let Ok(block) = self.service.metadata.next_sequence(PRODUCER_ID_COUNTER).await else {
                 return refused(Code::CoordinatorLoadInProgress);
             };
-            *ids = (block * IDS).cast_signed()..((block + 1) * IDS).cast_signed();
+            *ids = (block * PRODUCER_ID_BLOCK_SIZE).cast_signed()
+                ..((block + 1) * PRODUCER_ID_BLOCK_SIZE).cast_signed();
         }
         InitProducerIdResponseData {
             producer_id: ids.next().expect("an exhausted block of producer ids was replaced above"),

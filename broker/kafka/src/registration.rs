@@ -21,9 +21,9 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
 
 use super::nodes::Node;
-use super::state::{Described, Kafka, State};
-use super::{Front, connection};
-use crate::groups::{Committed, Description, GroupName, Partition};
+use super::state::{Kafka, State, TopicDescription};
+use super::{KafkaHandler, connection};
+use crate::groups::{CommittedOffset, Description, GroupName, Partition};
 
 /// The Kafka protocol implementation of one broker.
 #[derive(Default)]
@@ -91,7 +91,7 @@ impl Protocol for KafkaProtocol {
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
         let config = service.config.kafka.clone().expect("the protocol has ports only if it is configured");
         let node = self.node.get().expect("a protocol is registered before it listens");
-        Front::new(self.on(service), config, node.clone())
+        KafkaHandler::new(self.on(service), config, node.clone())
     }
 
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
@@ -107,7 +107,7 @@ impl Protocol for KafkaProtocol {
     }
 }
 
-impl ConnectionHandler for Front {
+impl ConnectionHandler for KafkaHandler {
     fn serve(
         self: Arc<Self>,
         stream: Stream,
@@ -218,10 +218,10 @@ async fn groups_of_topic(kafka: Kafka, topic: &TopicName) -> Result<Option<Topic
 /// Returns the committed offsets on a topic, or on its partition `only`. Omits offsets that were committed
 /// for an earlier topic of the same name.
 fn offsets_in<'a>(
-    offsets: &'a BTreeMap<Partition, Committed>,
-    topic: &'a Described,
+    offsets: &'a BTreeMap<Partition, CommittedOffset>,
+    topic: &'a TopicDescription,
     only: Option<u32>,
-) -> impl Iterator<Item = (&'a Partition, &'a Committed)> {
+) -> impl Iterator<Item = (&'a Partition, &'a CommittedOffset)> {
     let of_name = offsets.range((topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX));
     of_name.filter(move |((_, number), committed)| {
         committed.topic_id == topic.id && only.is_none_or(|only| only == number.unsigned_abs())
@@ -231,7 +231,7 @@ fn offsets_in<'a>(
 fn group<'a>(
     name: &GroupName,
     description: &Description,
-    offsets: impl Iterator<Item = (&'a Partition, &'a Committed)>,
+    offsets: impl Iterator<Item = (&'a Partition, &'a CommittedOffset)>,
 ) -> Group {
     Group {
         namespace: name.namespace.clone(),

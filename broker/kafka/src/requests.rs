@@ -6,28 +6,28 @@ use magnetar_proto::kafka::Api;
 use magnetar_proto::kafka::frame::{Header, RequestError};
 use magnetar_proto::kafka::messages::*;
 
-use super::NAMED_MAX;
-use super::connection::End;
+use super::REQUEST_ITEMS_MAX;
+use super::connection::CloseReason;
 use super::context::Context;
 
 impl Context {
     /// Decodes and handles a request, and appends the encoded response to `out`.
-    pub(super) async fn answer(
+    pub(super) async fn handle_request(
         &self,
         header: &Header,
         mut body: Bytes,
         out: &mut BytesMut,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         /// Generates the dispatch from rows of the form `API: type => handler`. A request with lists adds
-        /// `, |request| count`, and the count is checked against `NAMED_MAX`.
+        /// `, |request| count`, and the count is checked against `REQUEST_ITEMS_MAX`.
         macro_rules! serve {
             ($($api:ident: $type:ty => $handler:ident $(, |$request:ident| $named:expr)?;)*) => {
                 match header.api {
                     $(Api::$api => {
                         let request = <$type>::read(&mut body, header.version)?;
                         $(let $request = &request;
-                        if $named > NAMED_MAX {
-                            return Err(RequestError::TooMany(NAMED_MAX).into());
+                        if $named > REQUEST_ITEMS_MAX {
+                            return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
                         })?
                         let response = Box::pin(self.$handler(request, header)).await;
                         Ok(header.answer(out, |out, version| response.write(out, version))?)
@@ -64,7 +64,7 @@ impl Context {
             ListGroups: list_groups_request::ListGroupsRequestData => list_groups, |r| r.states_filter.len() + r.types_filter.len();
             DeleteGroups: delete_groups_request::DeleteGroupsRequestData => delete_groups, |r| r.groups_names.len();
             OffsetCommit: offset_commit_request::OffsetCommitRequestData => commit_offsets, |r| partitions!(r.topics);
-            OffsetFetch: offset_fetch_request::OffsetFetchRequestData => fetch_offsets, |r| super::commits::named(r);
+            OffsetFetch: offset_fetch_request::OffsetFetchRequestData => fetch_offsets, |r| super::commits::count_items(r);
             OffsetDelete: offset_delete_request::OffsetDeleteRequestData => delete_offsets, |r| partitions!(r.topics);
             ConsumerGroupHeartbeat: consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData => consumer_heartbeat, |r| r.subscribed_topic_names.iter().flatten().count();
             ConsumerGroupDescribe: consumer_group_describe_request::ConsumerGroupDescribeRequestData => describe_consumers, |r| r.group_ids.len();

@@ -16,16 +16,18 @@ pub(super) const MECHANISMS: [(&str, Mechanism); 2] =
     [("PLAIN", Mechanism::Plain), ("OAUTHBEARER", Mechanism::OauthBearer)];
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Claim {
+pub(super) struct SaslLogin {
     pub(super) credentials: Credentials,
     pub(super) namespace: Option<NamespaceName>,
 }
 
 impl Mechanism {
-    pub(super) fn read(self, message: &[u8]) -> Result<Claim, String> {
+    pub(super) fn read(self, message: &[u8]) -> Result<SaslLogin, String> {
         let message = std::str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
         let (credentials, namespace) = match self {
-            Mechanism::Plain => plain(message).ok_or("a SASL PLAIN message must contain a user name and a password")?,
+            Mechanism::Plain => {
+                plain(message).ok_or("a SASL PLAIN message must contain a user name and a password")?
+            }
             Mechanism::OauthBearer => {
                 let field = |name| message.split('\x01').find_map(|pair: &str| pair.strip_prefix(name));
                 let token = field("auth=")
@@ -37,9 +39,12 @@ impl Mechanism {
         };
         // The error does not quote the input, because the client may have put a password in this field.
         let namespace = namespace
-            .map(|name| name.parse().map_err(|_| "the namespace in the SASL message must have the form tenant/namespace"))
+            .map(|name| {
+                name.parse()
+                    .map_err(|_| "the namespace in the SASL message must have the form tenant/namespace")
+            })
             .transpose()?;
-        Ok(Claim { credentials, namespace })
+        Ok(SaslLogin { credentials, namespace })
     }
 }
 
@@ -77,7 +82,7 @@ mod tests {
             ),
         ];
         for (mechanism, message, credentials, namespace) in cases {
-            let expected = Claim {
+            let expected = SaslLogin {
                 credentials: credentials.clone(),
                 namespace: namespace.map(|name| name.parse().unwrap()),
             };

@@ -15,7 +15,7 @@ use magnetar_broker_topic::policies::{TopicPolicies, pulsar_retention};
 use magnetar_proto::kafka::Code;
 use serde_json::{Map, Value, json};
 
-use super::refusal::Refusal;
+use super::error::KafkaError;
 
 const SEGMENT_BYTES: Setting = setting("segment.bytes", "1073741824");
 const BATCH_BYTES: Setting = setting("max.message.bytes", "1048588");
@@ -55,7 +55,7 @@ const fn setting(name: &'static str, default: &'static str) -> Setting {
 
 /// Every topic setting of Kafka 4.4, and two settings of Kafka 3. Settings without a named constant are
 /// accepted but have no effect.
-pub(super) const KNOWN: [(Setting, Kind); 39] = [
+pub(super) const KNOWN_SETTINGS: [(Setting, Kind); 39] = [
     (CLEANUP, Kind::List(&["delete", "compact"])),
     (setting("compression.gzip.level", "-1"), Kind::GzipLevel),
     (setting("compression.lz4.level", "9"), Kind::Int(1, 17)),
@@ -102,12 +102,12 @@ pub(super) const KNOWN: [(Setting, Kind); 39] = [
 
 const VALUE_BYTES_MAX: usize = 1_024;
 
-pub(super) fn known(name: &str) -> Result<(Setting, Kind), Refusal> {
-    let found = KNOWN.iter().find(|(known, _)| known.name == name).copied();
-    found.ok_or_else(|| Refusal::new(Code::InvalidConfig, format!("Unknown topic config name: {name}")))
+pub(super) fn known(name: &str) -> Result<(Setting, Kind), KafkaError> {
+    let found = KNOWN_SETTINGS.iter().find(|(known, _)| known.name == name).copied();
+    found.ok_or_else(|| KafkaError::new(Code::InvalidConfig, format!("Unknown topic config name: {name}")))
 }
 
-pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
+pub(super) fn check(name: &str, value: &str) -> Result<(), KafkaError> {
     let text = value.trim();
     let flag = text.to_lowercase().parse::<bool>();
     let (fits, expected) = match known(name)?.1 {
@@ -119,9 +119,7 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
             text.parse().is_ok_and(|number: i32| (least..=most).contains(&number)),
             format!("an integer from {least} to {most}"),
         ),
-        Kind::GzipLevel => {
-            (matches!(text.parse(), Ok(-1 | 1..=9)), "an integer from 1 to 9, or -1".into())
-        }
+        Kind::GzipLevel => (matches!(text.parse(), Ok(-1 | 1..=9)), "an integer from 1 to 9, or -1".into()),
         Kind::Ratio => {
             (text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)), "a number from 0 to 1".into())
         }
@@ -132,10 +130,13 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
         ),
     };
     if !fits || value.len() > VALUE_BYTES_MAX {
-        return Err(Refusal::new(Code::InvalidConfig, format!("{name} must be {expected}, not {value:?}")));
+        return Err(KafkaError::new(
+            Code::InvalidConfig,
+            format!("{name} must be {expected}, not {value:?}"),
+        ));
     }
     if name == REMOTE_STORAGE.name && flag == Ok(true) {
-        return Err(Refusal::new(
+        return Err(KafkaError::new(
             Code::InvalidConfig,
             format!("{name} must be false: the brokers have no remote storage"),
         ));
@@ -144,10 +145,10 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Refusal> {
 }
 
 /// Checks the constraints between settings: the minimum compaction lag must not exceed the maximum.
-pub(super) fn check_together(configs: &Configs) -> Result<(), Refusal> {
+pub(super) fn check_together(configs: &Configs) -> Result<(), KafkaError> {
     if LAG_MS_MIN.number(configs) > LAG_MS_MAX.number(configs) {
         let reason = format!("{} must not be greater than {}", LAG_MS_MIN.name, LAG_MS_MAX.name);
-        return Err(Refusal::new(Code::InvalidConfig, reason));
+        return Err(KafkaError::new(Code::InvalidConfig, reason));
     }
     Ok(())
 }
@@ -160,7 +161,7 @@ pub(super) fn allows_deleting_records(configs: &Configs) -> bool {
 
 /// The effective settings of a topic, excluding those that have their default value.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct InForce {
+pub(super) struct EffectiveConfigs {
     pub(super) own: Configs,
     /// The retention limits of the namespace, if the topic has none of its own.
     pub(super) inherited: Configs,
@@ -168,8 +169,8 @@ pub(super) struct InForce {
 
 /// Returns the effective settings of a topic, given its own policies and `inherited`, the retention of its
 /// namespace.
-pub(super) fn in_force(own: &Map<String, Value>, inherited: Retention) -> InForce {
-    let mut found = InForce { own: stored(own), ..InForce::default() };
+pub(super) fn effective_configs(own: &Map<String, Value>, inherited: Retention) -> EffectiveConfigs {
+    let mut found = EffectiveConfigs { own: stored(own), ..EffectiveConfigs::default() };
     let mut retention = own.get(RETENTION).map(pulsar_retention);
     let mut is_derived = false;
     if is_compacted(&found.own) {
@@ -198,7 +199,7 @@ pub(super) fn create(
     own: &mut Map<String, Value>,
     inherited: Retention,
     configs: &Configs,
-) -> Result<(), Refusal> {
+) -> Result<(), KafkaError> {
     if inherited == Retention::NONE {
         store(own, configs, true);
         return Ok(());
@@ -214,9 +215,9 @@ pub(super) fn create(
 pub(super) fn change(
     own: &mut Map<String, Value>,
     inherited: Retention,
-    apply: impl FnOnce(&mut Configs) -> Result<(), Refusal>,
-) -> Result<(), Refusal> {
-    let mut before = in_force(own, inherited).own;
+    apply: impl FnOnce(&mut Configs) -> Result<(), KafkaError>,
+) -> Result<(), KafkaError> {
+    let mut before = effective_configs(own, inherited).own;
     let retention = own.get(RETENTION).map(pulsar_retention).filter(|_| !is_compacted(&before));
     if retention == Some(Retention::NONE) {
         // A topic without retention reports both limits as 0. If the client sets one limit, the other must
@@ -289,17 +290,17 @@ fn retain_differently(one: &Configs, other: &Configs) -> bool {
 
 /// The topic settings that apply to each produced batch.
 #[derive(Clone, Copy)]
-pub(super) struct ForProducers {
+pub(super) struct ProduceSettings {
     pub(super) batch_bytes_max: usize,
     pub(super) needs_keys: bool,
     pub(super) has_append_time: bool,
 }
 
-impl ForProducers {
+impl ProduceSettings {
     pub(super) fn new(configs: &Configs, policies: &TopicPolicies) -> Self {
         let bytes_max =
             usize::try_from(BATCH_BYTES.number(configs)).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
-        ForProducers {
+        ProduceSettings {
             batch_bytes_max: policies.message_bytes_max.map_or(bytes_max, |max| max.min(bytes_max)),
             needs_keys: is_compacted(configs),
             has_append_time: TIME_TYPE.text(configs) == "LogAppendTime",
@@ -352,7 +353,10 @@ mod tests {
             let mut own = Map::new();
             store(&mut own, &set, true);
             assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, expected, "{set:?}");
-            assert_eq!(in_force(&own, Retention::NONE), InForce { own: set, ..InForce::default() });
+            assert_eq!(
+                effective_configs(&own, Retention::NONE),
+                EffectiveConfigs { own: set, ..EffectiveConfigs::default() }
+            );
         }
     }
 
@@ -362,7 +366,7 @@ mod tests {
         set(&mut own, Retention::NONE, &[("retention.ms", "5")]);
         store_retention(&mut own, [3, -1]);
         assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(Some(180_000), None));
-        assert_eq!(in_force(&own, Retention::NONE).own, configs(&[("retention.ms", "180000")]));
+        assert_eq!(effective_configs(&own, Retention::NONE).own, configs(&[("retention.ms", "180000")]));
         set(&mut own, Retention::NONE, &[("retention.ms", "5")]);
         assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(Some(5), None));
     }
@@ -373,8 +377,8 @@ mod tests {
         set(&mut own, inherited, &[("segment.ms", "5")]);
         let limits = configs(&[("retention.ms", "-1"), ("retention.bytes", "1048576")]);
         assert_eq!(
-            in_force(&own, inherited),
-            InForce { own: configs(&[("segment.ms", "5")]), inherited: limits }
+            effective_configs(&own, inherited),
+            EffectiveConfigs { own: configs(&[("segment.ms", "5")]), inherited: limits }
         );
         set(&mut own, inherited, &[("retention.bytes", "9")]);
         assert_eq!(TopicPolicies::new(&Map::new(), &own).retention, retention(None, Some(9)));
@@ -402,7 +406,7 @@ mod tests {
                     retention(None, size_bytes),
                     "{set:?}"
                 );
-                let InForce { own, inherited } = in_force(&own, forever);
+                let EffectiveConfigs { own, inherited } = effective_configs(&own, forever);
                 assert_eq!(
                     own.get("retention.ms").or(inherited.get("retention.ms")).unwrap(),
                     "-1",
@@ -427,6 +431,9 @@ mod tests {
     #[test]
     fn a_topic_without_a_retention_reports_limits_of_zero() {
         let inherited = configs(&[("retention.ms", "0"), ("retention.bytes", "0")]);
-        assert_eq!(in_force(&Map::new(), Retention::NONE), InForce { inherited, ..InForce::default() });
+        assert_eq!(
+            effective_configs(&Map::new(), Retention::NONE),
+            EffectiveConfigs { inherited, ..EffectiveConfigs::default() }
+        );
     }
 }

@@ -25,10 +25,10 @@ use magnetar_proto::kafka::{Code, id_of, text, uuid};
 use serde_json::{Map, json};
 
 use super::configs::rows;
-use super::context::{Context, Use};
-use super::refusal::{Refusal, told};
+use super::context::{Context, Operation};
+use super::error::{KafkaError, error_fields};
 use super::settings::{self, Configs};
-use super::state::Described;
+use super::state::TopicDescription;
 
 impl Context {
     /// Creates a topic. It is always partitioned, so that partitions can be added later. Returns its id, or
@@ -38,7 +38,7 @@ impl Context {
         topic: &TopicName,
         partitions: u32,
         configs: &Configs,
-    ) -> Result<Option<u128>, Refusal> {
+    ) -> Result<Option<u128>, KafkaError> {
         let service = &self.service;
         // The top bits are fixed because Kafka reserves small ids, and its tools mistake an id whose base64
         // form starts with a dash for a flag.
@@ -56,15 +56,15 @@ impl Context {
 
     /// Creates a topic on first use, if its namespace allows automatic creation. The caller must already have
     /// checked the client's permission.
-    pub(super) async fn create_by_use(&self, name: &str) -> Result<Described, Refusal> {
+    pub(super) async fn auto_create(&self, name: &str) -> Result<TopicDescription, KafkaError> {
         let topic = self.topic(name)?;
         let partitions =
             match self.service.topics.first_use(&topic).await?.ok_or(Code::UnknownTopicOrPartition)? {
-                0 => self.front.config.partitions,
+                0 => self.handler.config.partitions,
                 partitions => partitions,
             };
         self.create(&topic, partitions, &Configs::new()).await?;
-        self.described(name, Use::See, Duration::ZERO).await
+        self.described(name, Operation::Describe, Duration::ZERO).await
     }
 
     pub(super) async fn create_topics(
@@ -73,17 +73,17 @@ impl Context {
         _: &Header,
     ) -> CreateTopicsResponseData {
         let mut topics = Vec::new();
-        for asked in request.topics {
+        for requested in request.topics {
             let created = self
                 .audited(
                     "CreateTopics",
-                    asked.name.as_str(),
-                    self.create_asked(&asked, request.validate_only),
+                    requested.name.as_str(),
+                    self.create_requested(&requested, request.validate_only),
                 )
                 .await;
-            let (error_code, error_message) = told(&created);
+            let (error_code, error_message) = error_fields(&created);
             topics.push(CreatableTopicResult {
-                name: asked.name,
+                name: requested.name,
                 error_code,
                 error_message,
                 ..created.unwrap_or_default()
@@ -94,42 +94,43 @@ impl Context {
 
     /// Creates one topic of a CreateTopics request. The bookies replicate the data, so any valid replication
     /// factor is accepted, and a replica assignment determines only the partition count.
-    async fn create_asked(
+    async fn create_requested(
         &self,
-        asked: &CreatableTopic,
-        is_trial: bool,
-    ) -> Result<CreatableTopicResult, Refusal> {
-        let topic = self.topic(asked.name.as_str())?;
-        self.check_topic(&topic, Use::Administer).await?;
-        let partitions = match asked.num_partitions {
-            -1 if asked.assignments.is_empty() => self.front.config.partitions,
-            -1 => self.check_count(asked.assignments.len() as i32)?,
+        requested: &CreatableTopic,
+        validate_only: bool,
+    ) -> Result<CreatableTopicResult, KafkaError> {
+        let topic = self.topic(requested.name.as_str())?;
+        self.check_topic(&topic, Operation::Administer).await?;
+        let partitions = match requested.num_partitions {
+            -1 if requested.assignments.is_empty() => self.handler.config.partitions,
+            -1 => self.check_count(requested.assignments.len() as i32)?,
             count => self.check_count(count)?,
         };
-        if asked.replication_factor == 0 || asked.replication_factor < -1 {
-            return Err(Refusal::new(
+        if requested.replication_factor == 0 || requested.replication_factor < -1 {
+            return Err(KafkaError::new(
                 Code::InvalidReplicationFactor,
                 "the replication factor must be at least 1, or -1 for the default",
             ));
         }
         let mut configs = Configs::new();
-        for config in &asked.configs {
+        for config in &requested.configs {
             let value = config.value.as_ref().map_or("", |value| value.as_str());
             settings::check(config.name.as_str(), value)?;
             configs.insert(config.name.to_string(), value.into());
         }
         settings::check_together(&configs)?;
-        let exists =
-            || Refusal::new(Code::TopicAlreadyExists, format!("Topic '{}' already exists.", asked.name));
+        let exists = || {
+            KafkaError::new(Code::TopicAlreadyExists, format!("Topic '{}' already exists.", requested.name))
+        };
         let id = match self.service.topics.partitions_for_use(&topic, false).await {
             Ok(_) => return Err(exists()),
-            Err(LoadError::NotFound(_)) if is_trial => 0,
+            Err(LoadError::NotFound(_)) if validate_only => 0,
             Err(LoadError::NotFound(_)) => {
                 self.create(&topic, partitions, &configs).await?.ok_or_else(exists)?
             }
             // The error is not UNKNOWN_TOPIC_OR_PARTITION, because clients would retry on that code.
             Err(error @ LoadError::UnknownNamespace(_)) => {
-                return Err(Refusal::new(Code::InvalidTopicException, error));
+                return Err(KafkaError::new(Code::InvalidTopicException, error));
             }
             Err(error) => return Err(error.into()),
         };
@@ -148,11 +149,11 @@ impl Context {
         })
     }
 
-    fn check_count(&self, count: i32) -> Result<u32, Refusal> {
+    fn check_count(&self, count: i32) -> Result<u32, KafkaError> {
         let max = self.service.config.max_partitions;
         let allowed = u32::try_from(count).ok().filter(|count| (1..=max).contains(count));
         allowed.ok_or_else(|| {
-            Refusal::new(
+            KafkaError::new(
                 Code::InvalidPartitions,
                 format!("the partition count must be between 1 and {max}, not {count}"),
             )
@@ -172,8 +173,10 @@ impl Context {
         ) {
             let delete = async {
                 let topic = match &name {
-                    Some(name) => self.described(name.as_str(), Use::Administer, Duration::ZERO).await?,
-                    None => self.by_id(id, Use::Administer).await?,
+                    Some(name) => {
+                        self.described(name.as_str(), Operation::Administer, Duration::ZERO).await?
+                    }
+                    None => self.by_id(id, Operation::Administer).await?,
                 };
                 match topic.partitioned {
                     0 => self.service.delete_plain(&topic.name).await?,
@@ -183,10 +186,10 @@ impl Context {
             };
             let called = name.as_ref().map_or_else(|| uuid(id).to_string(), ToString::to_string);
             let deleted = self.audited("DeleteTopics", &called, delete).await;
-            let ((error_code, error_message), topic) = (told(&deleted), deleted.ok());
+            let ((error_code, error_message), topic) = (error_fields(&deleted), deleted.ok());
             let (topic_id, name) = (
                 uuid(topic.as_ref().map_or(id, |topic| topic.id)),
-                name.or(topic.map(|topic| text(self.spelled(&topic.name)))),
+                name.or(topic.map(|topic| text(self.short_name(&topic.name)))),
             );
             responses.push(DeletableTopicResult {
                 name,
@@ -205,13 +208,17 @@ impl Context {
         _: &Header,
     ) -> CreatePartitionsResponseData {
         let mut results = Vec::new();
-        for asked in request.topics {
+        for requested in request.topics {
             let grown = self
-                .audited("CreatePartitions", asked.name.as_str(), self.grow(&asked, request.validate_only))
+                .audited(
+                    "CreatePartitions",
+                    requested.name.as_str(),
+                    self.grow(&requested, request.validate_only),
+                )
                 .await;
-            let (error_code, error_message) = told(&grown);
+            let (error_code, error_message) = error_fields(&grown);
             results.push(CreatePartitionsTopicResult {
-                name: asked.name,
+                name: requested.name,
                 error_code,
                 error_message,
                 ..Default::default()
@@ -220,15 +227,15 @@ impl Context {
         CreatePartitionsResponseData { results, ..Default::default() }
     }
 
-    async fn grow(&self, asked: &CreatePartitionsTopic, is_trial: bool) -> Result<(), Refusal> {
-        let topic = self.described(asked.name.as_str(), Use::Administer, Duration::ZERO).await?;
-        let invalid = |reason| Err(Refusal::new(Code::InvalidPartitions, reason));
-        match (topic.partitioned, self.check_count(asked.count)?) {
+    async fn grow(&self, requested: &CreatePartitionsTopic, validate_only: bool) -> Result<(), KafkaError> {
+        let topic = self.described(requested.name.as_str(), Operation::Administer, Duration::ZERO).await?;
+        let invalid = |reason| Err(KafkaError::new(Code::InvalidPartitions, reason));
+        match (topic.partitioned, self.check_count(requested.count)?) {
             (0, _) => invalid("cannot add partitions to a non-partitioned topic".into()),
             (has, count) if count <= has => {
                 invalid(format!("the topic already has {has} partitions; the new count must be greater"))
             }
-            _ if is_trial => Ok(()),
+            _ if validate_only => Ok(()),
             (_, count) => Ok(partitions::grow(&self.service, &topic.name, count).await?),
         }
     }

@@ -16,6 +16,7 @@ const DECODED_FACTOR: usize = 48;
 /// The memory that is charged for one decoded message, excluding its strings. It is enough for either
 /// protocol.
 pub(super) const MESSAGE_BYTES: usize = 128;
+/// The memory that is charged for one decoded property or header, excluding its strings.
 pub(super) const PROPERTY_BYTES: usize = 128;
 
 /// The memory that is charged for each message in the lists that callers of [`messages_within`] build.

@@ -34,6 +34,7 @@ pub const PRODUCER: &str = "magnetar.kafka";
 
 /// The property that lists, as a JSON array, the Kafka headers whose binary values are base64-encoded.
 const BASE64_HEADERS: &str = "magnetar.kafka.base64";
+/// The property that lists, as a JSON array, the Kafka headers whose empty value stands for null.
 const NULL_HEADERS: &str = "magnetar.kafka.null";
 
 /// The property or header that explains why the payload is the raw entry instead of the converted message.

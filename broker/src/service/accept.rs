@@ -78,7 +78,9 @@ impl Acceptor {
                 tokio::spawn(Arc::clone(self).open_quic(incoming, slot));
             }
         }
-        tracing::error!("the QUIC socket failed; QUIC connections are not accepted until the broker is restarted");
+        tracing::error!(
+            "the QUIC socket failed; QUIC connections are not accepted until the broker is restarted"
+        );
     }
 
     fn enter(&self) -> Option<GateGuard> {
@@ -134,8 +136,7 @@ impl Acceptor {
             };
             let Ok(stream) = stream else { return };
             if let Some(slot) = self.enter() {
-                let serving =
-                    Arc::clone(&self).serve(stream, connection.link.clone(), self.deadline(), slot);
+                let serving = Arc::clone(&self).serve(stream, connection.link.clone(), self.deadline(), slot);
                 let in_use = streams.enter();
                 tokio::spawn(async move {
                     serving.await;

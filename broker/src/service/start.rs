@@ -262,8 +262,10 @@ impl Broker {
         self.stop_accepting.give();
         self.following.abort();
         if tokio::time::timeout(CLOSE_TOPICS_TIMEOUT, self.service.topics.shutdown()).await.is_err() {
-            tracing::warn!("timed out closing topics at shutdown; the remaining topics are recovered when they are \
-                 next loaded");
+            tracing::warn!(
+                "timed out closing topics at shutdown; the remaining topics are recovered when they are \
+                 next loaded"
+            );
         }
         for connection in self.service.connections.all() {
             connection.close();

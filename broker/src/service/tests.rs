@@ -43,7 +43,11 @@ async fn connect(address: SocketAddr) -> (TcpStream, Command) {
         if let Some(frame) = Decoder::new(MAX_FRAME_SIZE).decode(&mut buffer).expect("a frame") {
             return (socket, frame.command);
         }
-        assert_ne!(socket.read_buf(&mut buffer).await.expect("a read"), 0, "the broker closed the connection without a response");
+        assert_ne!(
+            socket.read_buf(&mut buffer).await.expect("a read"),
+            0,
+            "the broker closed the connection without a response"
+        );
     }
 }
 

@@ -33,7 +33,11 @@ pub(super) async fn check(
     };
     let reason =
         format!("this port is for {}; {}", served.clients(is_tls), detected.right_port(&service.advertised));
-    tracing::warn!(peer = stream.peer, reason, "a client connected to the wrong port; closing the connection");
+    tracing::warn!(
+        peer = stream.peer,
+        reason,
+        "a client connected to the wrong port; closing the connection"
+    );
     let send_error = async {
         stream.writer.write_all(&detected.encode_error(reason)).await?;
         stream.writer.shutdown().await?;

@@ -8,7 +8,7 @@ pub(crate) type Partitions = BTreeSet<(u128, i32)>;
 
 /// A topic that a member subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Subscribed {
+pub(crate) struct SubscribedTopic {
     pub(crate) id: u128,
     /// The topic name as the member wrote it.
     pub(crate) name: String,
@@ -38,88 +38,94 @@ impl Assignor {
 
     /// Returns the new assignment of each member, given each member's subscribed topics and current
     /// assignment.
-    pub(super) fn assign(self, members: &[(&[Subscribed], &Partitions)]) -> Vec<Partitions> {
-        let topics = readers_by_topic(members);
-        let mut shares = vec![Partitions::new(); members.len()];
+    pub(super) fn assign(self, members: &[(&[SubscribedTopic], &Partitions)]) -> Vec<Partitions> {
+        let topics = subscribers_by_topic(members);
+        let mut assignments = vec![Partitions::new(); members.len()];
         match self {
-            Assignor::Range => topics
-                .iter()
-                .for_each(|(id, (partitions, readers))| range(*id, *partitions, readers, &mut shares)),
-            Assignor::Uniform => uniform(&topics, members, &mut shares),
+            Assignor::Range => topics.iter().for_each(|(id, (partitions, subscribers))| {
+                range(*id, *partitions, subscribers, &mut assignments)
+            }),
+            Assignor::Uniform => uniform(&topics, members, &mut assignments),
         }
-        shares
+        assignments
     }
 }
 
-/// For each topic id, the partition count and the indexes of the members that subscribe to the topic.
-type Readers = BTreeMap<u128, (i32, Vec<usize>)>;
+/// A map from each topic id to the topic's partition count and the indexes of the members that subscribe to
+/// it.
+type Subscribers = BTreeMap<u128, (i32, Vec<usize>)>;
 
-fn readers_by_topic(members: &[(&[Subscribed], &Partitions)]) -> Readers {
-    let mut topics = Readers::new();
+fn subscribers_by_topic(members: &[(&[SubscribedTopic], &Partitions)]) -> Subscribers {
+    let mut topics = Subscribers::new();
     for (member, (subscribed, _)) in members.iter().enumerate() {
         for topic in *subscribed {
-            let (partitions, readers) = topics.entry(topic.id).or_default();
+            let (partitions, subscribers) = topics.entry(topic.id).or_default();
             // Members learn of added partitions at different times, so the highest count is used.
             *partitions = topic.partitions.max(*partitions);
-            readers.push(member);
+            subscribers.push(member);
         }
     }
     topics
 }
 
-fn may_read(topics: &Readers, member: usize, (id, number): (u128, i32)) -> bool {
-    topics.get(&id).is_some_and(|(partitions, readers)| {
-        (0..*partitions).contains(&number) && readers.binary_search(&member).is_ok()
+fn may_read(topics: &Subscribers, member: usize, (id, number): (u128, i32)) -> bool {
+    topics.get(&id).is_some_and(|(partitions, subscribers)| {
+        (0..*partitions).contains(&number) && subscribers.binary_search(&member).is_ok()
     })
 }
 
 /// Returns true if the assignments give every subscribed partition to exactly one of its subscribers, and
 /// contain nothing else.
-pub(super) fn is_complete(members: &[(&[Subscribed], &Partitions)]) -> bool {
-    let topics = readers_by_topic(members);
+pub(super) fn is_complete(members: &[(&[SubscribedTopic], &Partitions)]) -> bool {
+    let topics = subscribers_by_topic(members);
     let mut seen = Partitions::new();
-    let is_valid = members.iter().enumerate().all(|(member, (_, share))| {
-        share.iter().all(|partition| may_read(&topics, member, *partition) && seen.insert(*partition))
+    let is_valid = members.iter().enumerate().all(|(member, (_, assignment))| {
+        assignment.iter().all(|partition| may_read(&topics, member, *partition) && seen.insert(*partition))
     });
     is_valid && seen.len() == topics.values().map(|(partitions, _)| *partitions as usize).sum::<usize>()
 }
 
-fn range(id: u128, partitions: i32, readers: &[usize], shares: &mut [Partitions]) {
+fn range(id: u128, partitions: i32, subscribers: &[usize], assignments: &mut [Partitions]) {
     let (mut numbers, count) = (0..partitions, partitions as usize);
-    for (rank, member) in readers.iter().enumerate() {
-        let own = count / readers.len() + usize::from(rank < count % readers.len());
-        shares[*member].extend(numbers.by_ref().take(own).map(|number| (id, number)));
+    for (rank, member) in subscribers.iter().enumerate() {
+        let own = count / subscribers.len() + usize::from(rank < count % subscribers.len());
+        assignments[*member].extend(numbers.by_ref().take(own).map(|number| (id, number)));
     }
 }
 
-fn uniform(topics: &Readers, members: &[(&[Subscribed], &Partitions)], shares: &mut [Partitions]) {
+fn uniform(
+    topics: &Subscribers,
+    members: &[(&[SubscribedTopic], &Partitions)],
+    assignments: &mut [Partitions],
+) {
     let mut owners = BTreeMap::new();
     for (member, (_, before)) in members.iter().enumerate() {
         // The previous assignments can overlap if a coordinator crashed while it was storing them.
         let may_keep = |partition: &&(u128, i32)| {
             may_read(topics, member, **partition) && !owners.contains_key(*partition)
         };
-        shares[member] = before.iter().filter(may_keep).copied().collect();
-        owners.extend(shares[member].iter().map(|partition| (*partition, member)));
+        assignments[member] = before.iter().filter(may_keep).copied().collect();
+        owners.extend(assignments[member].iter().map(|partition| (*partition, member)));
     }
     // The first pass assigns only unowned partitions. After that, each move lowers the sum of the squared
     // assignment sizes, so the loop terminates.
     for may_move in std::iter::once(false).chain(std::iter::repeat(true)) {
         let mut has_moved = false;
-        for (partition, readers) in topics
-            .iter()
-            .flat_map(|(id, (count, readers))| (0..*count).map(move |number| ((*id, number), readers)))
-        {
-            let least =
-                *readers.iter().min_by_key(|member| shares[**member].len()).expect("every listed topic has at least one subscriber");
+        for (partition, subscribers) in topics.iter().flat_map(|(id, (count, subscribers))| {
+            (0..*count).map(move |number| ((*id, number), subscribers))
+        }) {
+            let least = *subscribers
+                .iter()
+                .min_by_key(|member| assignments[**member].len())
+                .expect("every listed topic has at least one subscriber");
             match owners.get(&partition) {
-                Some(&owner) if may_move && shares[owner].len() > shares[least].len() + 1 => {
-                    has_moved |= shares[owner].remove(&partition)
+                Some(&owner) if may_move && assignments[owner].len() > assignments[least].len() + 1 => {
+                    has_moved |= assignments[owner].remove(&partition)
                 }
                 Some(_) => continue,
                 None => {}
             }
-            shares[least].insert(partition);
+            assignments[least].insert(partition);
             owners.insert(partition, least);
         }
         if may_move && !has_moved {
@@ -134,8 +140,8 @@ mod tests {
 
     use super::*;
 
-    fn topic(id: u128, partitions: i32) -> Subscribed {
-        Subscribed { id, name: String::new(), partitions }
+    fn topic(id: u128, partitions: i32) -> SubscribedTopic {
+        SubscribedTopic { id, name: String::new(), partitions }
     }
 
     proptest! {
@@ -143,7 +149,7 @@ mod tests {
         fn a_new_member_takes_an_even_share_and_nothing_else_moves(members in 1_usize..9, partitions in 1..40) {
             let (topics, none) = ([topic(1, partitions), topic(2, 3)], Partitions::new());
             let before = Assignor::Uniform.assign(&vec![(&topics[..], &none); members]);
-            let after = Assignor::Uniform.assign(&Vec::from_iter(before.iter().chain([&none]).map(|share| (&topics[..], share))));
+            let after = Assignor::Uniform.assign(&Vec::from_iter(before.iter().chain([&none]).map(|assignment| (&topics[..], assignment))));
             let sizes = Vec::from_iter(after.iter().map(Partitions::len));
             prop_assert!(sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1);
             prop_assert_eq!((sizes.iter().sum(), Partitions::from_iter(after.iter().flatten().copied()).len()), (partitions as usize + 3, partitions as usize + 3));
@@ -154,9 +160,9 @@ mod tests {
     #[test]
     fn ranges_are_the_same_in_each_topic_and_only_for_its_readers() {
         let (both, other, none) = ([topic(1, 3), topic(2, 3)], [topic(3, 1)], Partitions::new());
-        let shares = Assignor::Range.assign(&[(&both, &none), (&other, &none), (&both, &none)]);
+        let assignments = Assignor::Range.assign(&[(&both, &none), (&other, &none), (&both, &none)]);
         assert_eq!(
-            shares,
+            assignments,
             [[(1, 0), (1, 1), (2, 0), (2, 1)].into(), [(3, 0)].into(), Partitions::from([(1, 2), (2, 2)])]
         );
     }

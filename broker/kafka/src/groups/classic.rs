@@ -12,15 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_proto::kafka::Code;
 
-use super::assignors::Subscribed;
+use super::assignors::SubscribedTopic;
 use super::embedded::{self, PROTOCOL_TYPE};
-use super::group::{MEMBERS_MAX, MemberDescription, Who};
+use super::group::{MEMBERS_MAX, MemberDescription, MemberIdentity};
 use super::headroom::{Growth, Headroom};
 use super::outbox::{Outbox, Reply};
 
 /// Time without a new member that an empty group waits before it completes its first rebalance. Members
 /// usually start together.
-pub(super) const QUIET: Duration = Duration::from_millis(500);
+pub(super) const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Maximum size of the metadata of all members. With the leader's assignment it must fit one record.
 pub(super) const METADATA_BYTES_MAX: usize = 2 << 20;
@@ -40,7 +40,7 @@ pub(super) enum State {
 
 pub(crate) struct Join {
     /// The identity of the joining member. Its generation is ignored.
-    pub(crate) who: Who,
+    pub(crate) identity: MemberIdentity,
     /// The member id to assign if the request has none.
     pub(crate) fresh_id: String,
     /// Whether a new member first receives its id (MEMBER_ID_REQUIRED) and must join again. A client that
@@ -56,11 +56,11 @@ pub(crate) struct Join {
     /// The member's protocols in order of preference, each with its metadata for the leader.
     pub(crate) protocols: Vec<(String, Bytes)>,
     /// The existing topics among [`Self::topic_names`], ordered by id. Only a group of the consumer protocol needs them.
-    pub(crate) topics: Option<Vec<Subscribed>>,
+    pub(crate) topics: Option<Vec<SubscribedTopic>>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Joined {
+pub(crate) struct JoinResponse {
     pub(crate) member_id: String,
     pub(crate) generation: i32,
     pub(crate) protocol: String,
@@ -71,7 +71,7 @@ pub(crate) struct Joined {
 }
 
 pub(crate) struct SyncRequest {
-    pub(crate) who: Who,
+    pub(crate) identity: MemberIdentity,
     pub(crate) protocol_type: Option<String>,
     pub(crate) protocol: Option<String>,
     /// The assignment of each member, by member id. Only the leader sends assignments.
@@ -79,7 +79,7 @@ pub(crate) struct SyncRequest {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Synced {
+pub(crate) struct SyncResponse {
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
     pub(crate) assignment: Bytes,
@@ -102,8 +102,8 @@ pub(super) struct Member {
     pub(super) sync_by: Option<Duration>,
     /// The member's epoch when the group was downgraded. It is the member's generation until the next rebalance completes.
     pub(super) consumer_epoch: Option<i32>,
-    pub(super) joining: Option<Reply<Joined>>,
-    pub(super) syncing: Option<Reply<Synced>>,
+    pub(super) joining: Option<Reply<JoinResponse>>,
+    pub(super) syncing: Option<Reply<SyncResponse>>,
 }
 
 impl Member {
@@ -116,11 +116,11 @@ impl Member {
         (!is_waiting).then(|| self.sync_by.map_or(self.expires, |by| by.min(self.expires)))
     }
 
-    fn told_bytes(&self) -> usize {
+    fn reported_bytes(&self) -> usize {
         member_bytes(&self.client_id, &self.instance, &self.protocols)
     }
 
-    pub(super) fn refuse(&mut self, code: Code, out: &mut Outbox) {
+    pub(super) fn fail_pending_requests(&mut self, code: Code, out: &mut Outbox) {
         self.joining.take().into_iter().for_each(|reply| out.answer(reply, Err(code)));
         self.syncing.take().into_iter().for_each(|reply| out.answer(reply, Err(code)));
     }
@@ -142,7 +142,7 @@ pub(super) struct Classic {
 }
 
 impl Classic {
-    pub(super) fn join(&mut self, join: Join, reply: Reply<Joined>, out: &mut Outbox) {
+    pub(super) fn join(&mut self, join: Join, reply: Reply<JoinResponse>, out: &mut Outbox) {
         let id = match self.admit(&join, out.now) {
             Ok(id) => id,
             Err(code) => return out.answer(reply, Err(code)),
@@ -160,9 +160,9 @@ impl Classic {
             ),
             false => member.protocols != join.protocols,
         };
-        member.refuse(Code::RebalanceInProgress, out);
+        member.fail_pending_requests(Code::RebalanceInProgress, out);
         if is_new {
-            member.instance = join.who.instance;
+            member.instance = join.identity.instance;
         }
         (member.client_id, member.host, member.protocols) = (join.client_id, join.host, join.protocols);
         (member.session, member.rebalance, member.expires) =
@@ -184,7 +184,7 @@ impl Classic {
                 && is_new
                 && *quiet_until > out.now
             {
-                *quiet_until = (out.now + QUIET).min(*until);
+                *quiet_until = (out.now + INITIAL_REBALANCE_DELAY).min(*until);
             }
             return self.complete(out);
         }
@@ -201,15 +201,15 @@ impl Classic {
     }
 
     /// Returns the member that a join updates or, if it is a static member, replaces.
-    pub(super) fn rejoining(&self, who: &Who) -> Option<&Member> {
-        self.members.get(self.holder(&who.instance).unwrap_or(&who.member))
+    pub(super) fn rejoining(&self, identity: &MemberIdentity) -> Option<&Member> {
+        self.members.get(self.holder(&identity.instance).unwrap_or(&identity.member))
     }
 
     pub(super) fn join_growth(&self, join: &Join) -> Growth {
-        let known = self.rejoining(&join.who);
-        let instance = known.map_or(&join.who.instance, |member| &member.instance);
+        let known = self.rejoining(&join.identity);
+        let instance = known.map_or(&join.identity.instance, |member| &member.instance);
         Growth::between(
-            known.map(Member::told_bytes),
+            known.map(Member::reported_bytes),
             member_bytes(&join.client_id, instance, &join.protocols),
         )
     }
@@ -222,9 +222,9 @@ impl Classic {
 
     /// Validates a join, and returns the member id under which the member joins.
     fn admit(&mut self, join: &Join, now: Duration) -> Result<String, Code> {
-        let who = &join.who;
+        let identity = &join.identity;
         let is_itself = |id: &str, member: &Member| {
-            id == who.member || (who.instance.is_some() && member.instance == who.instance)
+            id == identity.member || (identity.instance.is_some() && member.instance == identity.instance)
         };
         let others =
             || self.members.iter().filter(|(id, member)| !is_itself(id, member)).map(|(_, member)| member);
@@ -235,17 +235,17 @@ impl Classic {
         }
         let own_bytes = protocols_bytes(&join.protocols);
         if others().count().max(self.reserved.len()) >= MEMBERS_MAX
-            || others().map(Member::told_bytes).sum::<usize>() + own_bytes > METADATA_BYTES_MAX
+            || others().map(Member::reported_bytes).sum::<usize>() + own_bytes > METADATA_BYTES_MAX
         {
             return Err(Code::GroupMaxSizeReached);
         }
-        if !who.member.is_empty() {
-            if self.reserved.remove(&who.member).is_none() || self.holder(&who.instance).is_some() {
-                self.check_member(who)?;
+        if !identity.member.is_empty() {
+            if self.reserved.remove(&identity.member).is_none() || self.holder(&identity.instance).is_some() {
+                self.check_member(identity)?;
             }
-            return Ok(who.member.clone());
+            return Ok(identity.member.clone());
         }
-        if join.takes_id_first && who.instance.is_none() {
+        if join.takes_id_first && identity.instance.is_none() {
             self.reserved.insert(join.fresh_id.clone(), now + join.session);
             return Err(Code::MemberIdRequired);
         }
@@ -255,11 +255,11 @@ impl Classic {
     /// Gives a restarted static member the place of its previous member id, which is fenced. Returns whether
     /// a member was replaced.
     fn replace_instance(&mut self, join: &Join, id: &str, out: &mut Outbox) -> bool {
-        let former = self.holder(&join.who.instance).filter(|former| *former != id).cloned();
+        let former = self.holder(&join.identity.instance).filter(|former| *former != id).cloned();
         let Some((former, mut member)) = former.and_then(|former| self.members.remove_entry(&former)) else {
             return false;
         };
-        member.refuse(Code::FencedInstanceId, out);
+        member.fail_pending_requests(Code::FencedInstanceId, out);
         self.members.insert(id.into(), member);
         if self.leader == former {
             self.leader = id.into();
@@ -272,10 +272,10 @@ impl Classic {
         self.members.iter().find(|(_, member)| member.instance == *instance).map(|(id, _)| id)
     }
 
-    fn check_member(&self, who: &Who) -> Result<(), Code> {
-        match self.holder(&who.instance) {
-            Some(id) if *id != who.member => Err(Code::FencedInstanceId),
-            None if who.instance.is_some() || !self.members.contains_key(&who.member) => {
+    fn check_member(&self, identity: &MemberIdentity) -> Result<(), Code> {
+        match self.holder(&identity.instance) {
+            Some(id) if *id != identity.member => Err(Code::FencedInstanceId),
+            None if identity.instance.is_some() || !self.members.contains_key(&identity.member) => {
                 Err(Code::UnknownMemberId)
             }
             _ => Ok(()),
@@ -284,19 +284,23 @@ impl Classic {
 
     /// Checks that the request comes from a member of the current generation, and renews that member's
     /// session.
-    pub(super) fn hear(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
-        self.check_member(who)?;
+    pub(super) fn renew_session(
+        &mut self,
+        identity: &MemberIdentity,
+        now: Duration,
+    ) -> Result<&mut Member, Code> {
+        self.check_member(identity)?;
         let member = self
             .members
-            .get_mut(&who.member)
-            .filter(|member| who.generation == member.consumer_epoch.unwrap_or(self.generation));
+            .get_mut(&identity.member)
+            .filter(|member| identity.generation == member.consumer_epoch.unwrap_or(self.generation));
         let member = member.ok_or(Code::IllegalGeneration)?;
         member.expires = now + member.session;
         Ok(member)
     }
 
-    pub(super) fn heartbeat(&mut self, who: &Who, now: Duration) -> Result<(), Code> {
-        self.hear(who, now)?;
+    pub(super) fn heartbeat(&mut self, identity: &MemberIdentity, now: Duration) -> Result<(), Code> {
+        self.renew_session(identity, now)?;
         match self.state {
             State::Preparing { .. } => Err(Code::RebalanceInProgress),
             _ => Ok(()),
@@ -307,11 +311,11 @@ impl Classic {
         &mut self,
         mut sync: SyncRequest,
         headroom: Headroom,
-        reply: Reply<Synced>,
+        reply: Reply<SyncResponse>,
         out: &mut Outbox,
     ) {
-        let differs = |told: &Option<String>, known: &str| told.as_ref().is_some_and(|told| told != known);
-        let refusal = match self.state {
+        let differs = |sent: &Option<String>, known: &str| sent.as_ref().is_some_and(|sent| sent != known);
+        let error = match self.state {
             State::Preparing { .. } => Some(Code::RebalanceInProgress),
             _ if differs(&sync.protocol_type, &self.protocol_type)
                 || differs(&sync.protocol, &self.protocol) =>
@@ -319,21 +323,21 @@ impl Classic {
                 Some(Code::InconsistentGroupProtocol)
             }
             State::Completing
-                if sync.who.member == self.leader
+                if sync.identity.member == self.leader
                     && !headroom.allows(self.assignment_growth(&sync.assignments)) =>
             {
                 Some(Code::GroupMaxSizeReached)
             }
             _ => None,
         };
-        match self.hear(&sync.who, out.now).and_then(|member| refusal.map_or(Ok(member), Err)) {
+        match self.renew_session(&sync.identity, out.now).and_then(|member| error.map_or(Ok(member), Err)) {
             Ok(member) => {
-                member.refuse(Code::RebalanceInProgress, out);
+                member.fail_pending_requests(Code::RebalanceInProgress, out);
                 (member.syncing, member.sync_by) = (Some(reply), None);
             }
             Err(code) => return out.answer(reply, Err(code)),
         }
-        if self.state == State::Completing && sync.who.member == self.leader {
+        if self.state == State::Completing && sync.identity.member == self.leader {
             for (id, member) in &mut self.members {
                 member.assignment = sync.assignments.remove(id).unwrap_or_default();
             }
@@ -345,27 +349,30 @@ impl Classic {
                 let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
                 out.answer(
                     reply,
-                    Ok(Synced { protocol_type, protocol, assignment: member.assignment.clone() }),
+                    Ok(SyncResponse { protocol_type, protocol, assignment: member.assignment.clone() }),
                 );
             }
         }
     }
 
     /// Removes a member. An admin client may identify a static member by its instance id alone.
-    pub(super) fn leave(&mut self, mut who: Who, out: &mut Outbox) -> Result<(), Code> {
-        if who.member.is_empty() {
-            who.member = self.holder(&who.instance).cloned().unwrap_or_default();
+    pub(super) fn leave(&mut self, mut identity: MemberIdentity, out: &mut Outbox) -> Result<(), Code> {
+        if identity.member.is_empty() {
+            identity.member = self.holder(&identity.instance).cloned().unwrap_or_default();
         }
-        if self.reserved.remove(&who.member).is_none() {
-            self.check_member(&who)?;
-            self.remove(&who.member, out);
+        if self.reserved.remove(&identity.member).is_none() {
+            self.check_member(&identity)?;
+            self.remove(&identity.member, out);
         }
         self.complete(out);
         Ok(())
     }
 
     fn remove(&mut self, id: &str, out: &mut Outbox) {
-        self.members.remove(id).into_iter().for_each(|mut member| member.refuse(Code::UnknownMemberId, out));
+        self.members
+            .remove(id)
+            .into_iter()
+            .for_each(|mut member| member.fail_pending_requests(Code::UnknownMemberId, out));
         self.prepare(out);
     }
 
@@ -403,7 +410,9 @@ impl Classic {
         let until = self.rebalance_end(out.now);
         self.state = match self.state {
             State::Preparing { .. } => return,
-            State::Empty => State::Preparing { until, quiet_until: (out.now + QUIET).min(until) },
+            State::Empty => {
+                State::Preparing { until, quiet_until: (out.now + INITIAL_REBALANCE_DELAY).min(until) }
+            }
             State::Completing | State::Stable => State::Preparing { until, quiet_until: out.now },
         };
         for member in self.members.values_mut() {
@@ -430,8 +439,10 @@ impl Classic {
             self.members.iter().filter(|(_, member)| member.joining.is_some()).map(|(id, _)| id.clone()),
         );
         if joined.is_empty() && !self.members.is_empty() {
-            self.state =
-                State::Preparing { until: self.rebalance_end(out.now).max(out.now + QUIET), quiet_until };
+            self.state = State::Preparing {
+                until: self.rebalance_end(out.now).max(out.now + INITIAL_REBALANCE_DELAY),
+                quiet_until,
+            };
             return;
         }
         (self.generation, self.protocol) = (self.generation.wrapping_add(1).max(1), self.vote());
@@ -443,7 +454,8 @@ impl Classic {
         self.is_changed |= joined.is_empty();
         let sync_by = self.rebalance_end(out.now);
         for id in joined {
-            let (answer, member) = (self.joined(&id), self.members.get_mut(&id).expect("`joined` lists only current members"));
+            let (answer, member) =
+                (self.joined(&id), self.members.get_mut(&id).expect("`joined` lists only current members"));
             (member.expires, member.sync_by) = (out.now + member.session, Some(sync_by));
             member
                 .joining
@@ -477,21 +489,21 @@ impl Classic {
             .unwrap_or_default()
     }
 
-    fn joined(&self, id: &str) -> Joined {
-        let told = |(id, member): (&String, &Member)| {
+    fn joined(&self, id: &str) -> JoinResponse {
+        let entry = |(id, member): (&String, &Member)| {
             (
                 id.clone(),
                 member.instance.clone(),
                 member.metadata(&self.protocol).cloned().unwrap_or_default(),
             )
         };
-        Joined {
+        JoinResponse {
             member_id: id.into(),
             generation: self.generation,
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
             skips_assignment: false,
-            members: if id == self.leader { self.members.iter().map(told).collect() } else { Vec::new() },
+            members: if id == self.leader { self.members.iter().map(entry).collect() } else { Vec::new() },
         }
     }
 
@@ -505,7 +517,7 @@ impl Classic {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.members.values().map(|member| member.told_bytes() + member.assignment.len()).sum::<usize>()
+        self.members.values().map(|member| member.reported_bytes() + member.assignment.len()).sum::<usize>()
             + self.reserved.keys().map(|id| 64 + id.len()).sum::<usize>()
     }
 

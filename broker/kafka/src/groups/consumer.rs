@@ -11,16 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_proto::kafka::Code;
 
-use super::assignors::{self, Assignor, Partitions, Subscribed};
-use super::group::{MEMBERS_MAX, MemberDescription, Who};
+use super::assignors::{self, Assignor, Partitions, SubscribedTopic};
+use super::group::{MEMBERS_MAX, MemberDescription, MemberIdentity};
 use super::headroom::{Growth, Headroom};
 
 /// Kafka's default session timeout.
-pub(super) const SESSION: Duration = Duration::from_secs(45);
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The heartbeat interval while the group is stable.
-const AT_REST: Duration = Duration::from_secs(3);
-const IN_MOTION: Duration = Duration::from_millis(250);
+const STABLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
+/// The heartbeat interval while partitions move between members.
+const RECONCILING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of partitions in all topics that one member reads.
 pub(super) const PARTITIONS_MAX: usize = 10_000;
@@ -32,9 +33,11 @@ const NAMES_BYTES_MAX: usize = 1 << 20;
 const PARTITION_BYTES: usize = 96;
 
 /// The member epoch in a heartbeat that joins the group.
-pub(super) const JOINS: i32 = 0;
-const LEAVES: i32 = -1;
-const PAUSES: i32 = -2;
+pub(super) const JOIN_EPOCH: i32 = 0;
+/// The member epoch in a heartbeat that leaves the group.
+const LEAVE_EPOCH: i32 = -1;
+/// The member epoch with which a static member leaves temporarily and keeps its assignment.
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The topic names and the pattern that a member subscribes to, as the member wrote them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,27 +47,27 @@ pub(crate) struct Subscription {
 }
 
 /// A map from topic names to their topics. The value is `None` if the topic does not exist.
-pub(crate) type ResolvedTopics = BTreeMap<String, Option<Subscribed>>;
+pub(crate) type ResolvedTopics = BTreeMap<String, Option<SubscribedTopic>>;
 
 /// A ConsumerGroupHeartbeat request. A field that is `None` has not changed.
 #[derive(Default)]
-pub(crate) struct Beat {
+pub(crate) struct ConsumerHeartbeat {
     /// The sender's identity. Its `generation` field holds the member epoch.
-    pub(crate) who: Who,
+    pub(crate) identity: MemberIdentity,
     pub(crate) client_id: String,
     pub(crate) host: String,
     pub(crate) rebalance: Option<Duration>,
     pub(crate) assignor: Option<Assignor>,
     pub(crate) subscription: Subscription,
     /// The topics that the subscription currently matches, ordered by id.
-    pub(crate) topics: Vec<Subscribed>,
+    pub(crate) topics: Vec<SubscribedTopic>,
     pub(crate) owned: Option<Partitions>,
     /// The topics of the current members, if this request joins a classic group.
     pub(crate) classic_topics: ResolvedTopics,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct BeatResponse {
+pub(crate) struct ConsumerHeartbeatResponse {
     pub(crate) epoch: i32,
     pub(crate) interval: Duration,
     /// The member's assignment, or `None` if it has not changed.
@@ -82,7 +85,7 @@ pub(super) struct Profile {
     pub(super) assignor: Option<Assignor>,
     pub(super) subscription: Subscription,
     /// The subscribed topics that exist, ordered by id.
-    pub(super) topics: Vec<Subscribed>,
+    pub(super) topics: Vec<SubscribedTopic>,
     /// The protocols of a classic member's last JoinGroup. Empty for a member of the consumer protocol.
     pub(super) protocols: Vec<(String, Bytes)>,
 }
@@ -174,15 +177,15 @@ impl Consumers {
 
     pub(super) fn heartbeat(
         &mut self,
-        beat: Beat,
+        heartbeat: ConsumerHeartbeat,
         headroom: Headroom,
         now: Duration,
-    ) -> Result<BeatResponse, Code> {
-        let (who, owned) = (&beat.who, &beat.owned);
-        let (id, epoch) = (&who.member, who.generation);
-        if epoch < JOINS {
-            self.leave(who)?;
-            return Ok(BeatResponse { epoch, interval: Duration::ZERO, assignment: None });
+    ) -> Result<ConsumerHeartbeatResponse, Code> {
+        let (identity, owned) = (&heartbeat.identity, &heartbeat.owned);
+        let (id, epoch) = (&identity.member, identity.generation);
+        if epoch < JOIN_EPOCH {
+            self.leave(identity)?;
+            return Ok(ConsumerHeartbeatResponse { epoch, interval: Duration::ZERO, assignment: None });
         }
         let known = self.members.get(id);
         if known.is_some_and(Member::is_classic) {
@@ -190,35 +193,35 @@ impl Consumers {
         }
         let known = known.map(|member| &member.profile);
         let profile = Profile {
-            instance: known.map_or(&who.instance, |known| &known.instance).clone(),
-            client_id: beat.client_id,
-            host: beat.host,
-            session: SESSION,
-            rebalance: beat.rebalance.or(known.map(|known| known.rebalance)).unwrap_or(SESSION),
-            assignor: beat.assignor.or(known.and_then(|known| known.assignor)),
-            subscription: beat.subscription,
-            topics: beat.topics,
+            instance: known.map_or(&identity.instance, |known| &known.instance).clone(),
+            client_id: heartbeat.client_id,
+            host: heartbeat.host,
+            session: SESSION_TIMEOUT,
+            rebalance: heartbeat.rebalance.or(known.map(|known| known.rebalance)).unwrap_or(SESSION_TIMEOUT),
+            assignor: heartbeat.assignor.or(known.and_then(|known| known.assignor)),
+            subscription: heartbeat.subscription,
+            topics: heartbeat.topics,
             protocols: Vec::new(),
         };
         profile.check_size()?;
-        let is_new = if epoch == JOINS {
-            self.check_released(who)?;
+        let is_new = if epoch == JOIN_EPOCH {
+            self.check_released(identity)?;
             self.check_growth(id, &profile, headroom)?;
-            self.admit(id, &who.instance)?
+            self.admit(id, &identity.instance)?
         } else {
-            self.check_epoch(who, owned.as_ref())?;
+            self.check_epoch(identity, owned.as_ref())?;
             self.check_growth(id, &profile, headroom)?;
             false
         };
         let member = self.members.get_mut(id).expect("the member was admitted or checked above");
-        member.expires = now + SESSION;
+        member.expires = now + SESSION_TIMEOUT;
         // After an error a member sends all fields again, and needs its whole assignment.
-        let is_full = epoch != member.epoch || beat.rebalance.is_some() || !member.is_informed;
+        let is_full = epoch != member.epoch || heartbeat.rebalance.is_some() || !member.is_informed;
         member.is_informed = true;
-        let is_behind = epoch != JOINS && epoch != member.epoch;
+        let is_behind = epoch != JOIN_EPOCH && epoch != member.epoch;
         self.update(id, profile, is_new);
         // A member that joins owns no partitions.
-        let has_moved = if epoch == JOINS {
+        let has_moved = if epoch == JOIN_EPOCH {
             self.reconcile_idle(id, &Partitions::new(), now)
         } else {
             owned.iter().for_each(|owned| self.release(id, owned));
@@ -229,20 +232,24 @@ impl Consumers {
             self.members.get_mut(id).expect("the member was looked up above").former_epoch = epoch;
         }
         let member = &self.members[id];
-        Ok(BeatResponse {
+        Ok(ConsumerHeartbeatResponse {
             epoch: member.epoch,
-            interval: if self.is_at_rest() { AT_REST } else { IN_MOTION },
+            interval: if self.is_stable() {
+                STABLE_HEARTBEAT_INTERVAL
+            } else {
+                RECONCILING_HEARTBEAT_INTERVAL
+            },
             assignment: (is_full || has_moved).then(|| member.assigned.clone()),
         })
     }
 
     /// Returns the member that sent a request. Fails if the member is unknown or its instance id belongs to
     /// another member.
-    pub(super) fn member(&self, who: &Who) -> Result<&Member, Code> {
-        if self.holder(&who.instance).is_some_and(|(id, _)| *id != who.member) {
+    pub(super) fn member(&self, identity: &MemberIdentity) -> Result<&Member, Code> {
+        if self.holder(&identity.instance).is_some_and(|(id, _)| *id != identity.member) {
             return Err(Code::FencedInstanceId);
         }
-        self.members.get(&who.member).ok_or(Code::UnknownMemberId)
+        self.members.get(&identity.member).ok_or(Code::UnknownMemberId)
     }
 
     pub(super) fn holder(&self, instance: &Option<String>) -> Option<(&String, &Member)> {
@@ -250,19 +257,25 @@ impl Consumers {
         self.members.iter().find(|(_, member)| member.profile.instance == *instance)
     }
 
-    fn check_epoch(&self, who: &Who, owned: Option<&Partitions>) -> Result<(), Code> {
-        let member = self.member(who)?;
-        let missed_response = who.generation == member.former_epoch
+    fn check_epoch(&self, identity: &MemberIdentity, owned: Option<&Partitions>) -> Result<(), Code> {
+        let member = self.member(identity)?;
+        let missed_response = identity.generation == member.former_epoch
             && owned.is_some_and(|owned| owned.iter().all(|partition| member.holds(partition)));
-        if who.generation == member.epoch || missed_response { Ok(()) } else { Err(Code::FencedMemberEpoch) }
+        if identity.generation == member.epoch || missed_response {
+            Ok(())
+        } else {
+            Err(Code::FencedMemberEpoch)
+        }
     }
 
     /// Fails if another active member has this instance id. A static member of the consumer protocol must
     /// leave temporarily (epoch -2) before it is replaced. A classic static member stops without notice, so
     /// it can always be replaced.
-    fn check_released(&self, who: &Who) -> Result<(), Code> {
-        match self.holder(&who.instance) {
-            Some((id, member)) if *id != who.member && member.epoch != PAUSES && !member.is_classic() => {
+    fn check_released(&self, identity: &MemberIdentity) -> Result<(), Code> {
+        match self.holder(&identity.instance) {
+            Some((id, member))
+                if *id != identity.member && member.epoch != STATIC_LEAVE_EPOCH && !member.is_classic() =>
+            {
                 Err(Code::UnreleasedInstanceId)
             }
             _ => Ok(()),
@@ -312,7 +325,8 @@ impl Consumers {
             return Err(Code::GroupMaxSizeReached);
         }
         let is_new = replaced.is_none();
-        self.members.insert(id.into(), Member { epoch: JOINS, due: None, ..replaced.unwrap_or_default() });
+        self.members
+            .insert(id.into(), Member { epoch: JOIN_EPOCH, due: None, ..replaced.unwrap_or_default() });
         self.changed.extend(holder.into_iter().chain([id.into()]));
         Ok(is_new)
     }
@@ -332,21 +346,24 @@ impl Consumers {
 
     /// Removes a member, or marks a static member as temporarily absent. An admin client may identify a
     /// static member by its instance id alone.
-    pub(super) fn leave(&mut self, who: &Who) -> Result<(), Code> {
-        let id = if who.member.is_empty() {
-            self.holder(&who.instance).ok_or(Code::UnknownMemberId)?.0.clone()
+    pub(super) fn leave(&mut self, identity: &MemberIdentity) -> Result<(), Code> {
+        let id = if identity.member.is_empty() {
+            self.holder(&identity.instance).ok_or(Code::UnknownMemberId)?.0.clone()
         } else {
-            self.member(who)?;
-            who.member.clone()
+            self.member(identity)?;
+            identity.member.clone()
         };
         let member = self.members.get_mut(&id).expect("the member was looked up above");
-        if who.generation == PAUSES && member.profile.instance.is_some() && !member.is_classic() {
-            if member.epoch == PAUSES {
+        if identity.generation == STATIC_LEAVE_EPOCH
+            && member.profile.instance.is_some()
+            && !member.is_classic()
+        {
+            if member.epoch == STATIC_LEAVE_EPOCH {
                 // A repeated request must not store the member again, because requests to leave are not
                 // throttled.
                 return Ok(());
             }
-            (member.epoch, member.former_epoch, member.due) = (PAUSES, LEAVES, None);
+            (member.epoch, member.former_epoch, member.due) = (STATIC_LEAVE_EPOCH, LEAVE_EPOCH, None);
             member.revoked.clear();
         } else {
             self.members.remove(&id);
@@ -363,7 +380,7 @@ impl Consumers {
         if votes(Assignor::Range) > votes(Assignor::Uniform) { Assignor::Range } else { Assignor::Uniform }
     }
 
-    fn targets(&self) -> Vec<(&[Subscribed], &Partitions)> {
+    fn targets(&self) -> Vec<(&[SubscribedTopic], &Partitions)> {
         self.members.values().map(|member| (&member.profile.topics[..], &member.target)).collect()
     }
 
@@ -442,17 +459,18 @@ impl Consumers {
         !self.members.values().any(|member| member.holds(partition))
     }
 
-    fn is_at_rest(&self) -> bool {
+    fn is_stable(&self) -> bool {
         let has_arrived =
             |member: &Member| member.epoch == self.epoch && member.assigned.len() == member.target.len();
-        self.members.values().all(|member| member.epoch == PAUSES || has_arrived(member))
+        self.members.values().all(|member| member.epoch == STATIC_LEAVE_EPOCH || has_arrived(member))
     }
 
-    pub(super) fn check_commit(&self, who: &Who) -> Result<(), Code> {
-        let member = self.member(who)?;
+    pub(super) fn check_commit(&self, identity: &MemberIdentity) -> Result<(), Code> {
+        let member = self.member(identity)?;
         // The previous epoch is accepted, because the commit may have been sent before the new epoch arrived,
         // and the member lost no partition in that step.
-        if who.generation == member.epoch || (who.generation == member.former_epoch && who.generation > JOINS)
+        if identity.generation == member.epoch
+            || (identity.generation == member.former_epoch && identity.generation > JOIN_EPOCH)
         {
             return Ok(());
         }
@@ -500,7 +518,7 @@ impl Consumers {
         };
         let state = if self.is_empty() {
             "Empty"
-        } else if self.is_at_rest() {
+        } else if self.is_stable() {
             "Stable"
         } else {
             "Reconciling"

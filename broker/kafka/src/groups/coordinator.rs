@@ -12,10 +12,10 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
 use tokio::sync::OwnedMutexGuard;
 
-use super::assignors::Subscribed;
-use super::classic::{Join, Joined, SyncRequest, Synced};
-use super::consumer::{Beat, BeatResponse, JOINS, Member, Subscription};
-use super::group::{Committed, Description, Partition, Who};
+use super::assignors::SubscribedTopic;
+use super::classic::{Join, JoinResponse, SyncRequest, SyncResponse};
+use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, JOIN_EPOCH, Member, Subscription};
+use super::group::{CommittedOffset, Description, MemberIdentity, Partition};
 use super::outbox::Reply;
 use super::purge::{LastPurge, Purge};
 use super::table::Table;
@@ -45,7 +45,7 @@ pub(crate) struct Admission {
 /// not been checked yet.
 pub(crate) struct FirstCommit {
     pub(crate) topics: BTreeSet<TopicName>,
-    pub(crate) offsets: Vec<(Partition, Committed)>,
+    pub(crate) offsets: Vec<(Partition, CommittedOffset)>,
 }
 
 /// The coordinators that run in this broker.
@@ -138,7 +138,7 @@ impl Coordinator {
         name: GroupName,
         join: Join,
         admission: Admission,
-    ) -> Result<Joined, Code> {
+    ) -> Result<JoinResponse, Code> {
         let seen = self.seen.count;
         self.ask(move |table, reply| {
             match table.purges.check(seen, &name, [].iter()) {
@@ -151,7 +151,7 @@ impl Coordinator {
     }
 
     /// Handles a SyncGroup. In a classic group, waits until the leader has sent the assignments.
-    pub(crate) async fn sync(&self, name: GroupName, sync: SyncRequest) -> Result<Synced, Code> {
+    pub(crate) async fn sync(&self, name: GroupName, sync: SyncRequest) -> Result<SyncResponse, Code> {
         self.ask(move |table, reply| table.sync(&name, sync, reply)).await
     }
 
@@ -170,7 +170,7 @@ impl Coordinator {
         name: GroupName,
         member: String,
         names: Vec<String>,
-        topics: Vec<Subscribed>,
+        topics: Vec<SubscribedTopic>,
     ) -> Result<(), Code> {
         self.call(move |table| {
             table.refresh_topics(&name, &member, &names, topics);
@@ -181,34 +181,39 @@ impl Coordinator {
 
     /// Handles a classic Heartbeat. If the group uses the consumer protocol, returns the topic names that the
     /// member subscribes to.
-    pub(crate) async fn heartbeat(&self, name: GroupName, who: Who) -> Result<Option<Vec<String>>, Code> {
-        self.call(move |table| table.heartbeat(&name, &who)).await
+    pub(crate) async fn heartbeat(
+        &self,
+        name: GroupName,
+        identity: MemberIdentity,
+    ) -> Result<Option<Vec<String>>, Code> {
+        self.call(move |table| table.heartbeat(&name, &identity)).await
     }
 
     pub(crate) async fn leave(
         &self,
         name: GroupName,
-        members: Vec<Who>,
+        members: Vec<MemberIdentity>,
     ) -> Result<Vec<Result<(), Code>>, Code> {
-        self.call(move |table| Ok(members.into_iter().map(|who| table.leave(&name, who)).collect())).await
+        self.call(move |table| Ok(members.into_iter().map(|identity| table.leave(&name, identity)).collect()))
+            .await
     }
 
     pub(crate) async fn heartbeat_context(
         &self,
         name: GroupName,
-        who: Who,
+        identity: MemberIdentity,
     ) -> Result<HeartbeatContext, Code> {
         self.call(move |table| {
             let mut context = HeartbeatContext::default();
             let Some(group) = table.groups.get(&name) else { return Ok(context) };
             match &group.consumers {
                 Some(consumers) => {
-                    if let Some(Member { profile, .. }) = consumers.members.get(&who.member) {
+                    if let Some(Member { profile, .. }) = consumers.members.get(&identity.member) {
                         context.subscription = profile.subscription.clone();
                         context.client = (profile.client_id.clone(), profile.host.clone());
                     }
                 }
-                None if who.generation == JOINS => {
+                None if identity.generation == JOIN_EPOCH => {
                     context.classic_topics = migration::topic_names(&group.classic)
                 }
                 None => {}
@@ -221,14 +226,14 @@ impl Coordinator {
     pub(crate) async fn consumer_heartbeat(
         &self,
         name: GroupName,
-        beat: Beat,
+        heartbeat: ConsumerHeartbeat,
         admission: Admission,
-    ) -> Result<BeatResponse, Code> {
+    ) -> Result<ConsumerHeartbeatResponse, Code> {
         let seen = self.seen.count;
         self.call(move |table| {
             let _admission = admission;
             table.purges.check(seen, &name, [].iter())?;
-            table.consumer_heartbeat(&name, beat)
+            table.consumer_heartbeat(&name, heartbeat)
         })
         .await
     }
@@ -238,8 +243,8 @@ impl Coordinator {
     pub(crate) async fn commit(
         &self,
         name: GroupName,
-        who: Who,
-        offsets: Vec<(Partition, Committed)>,
+        identity: MemberIdentity,
+        offsets: Vec<(Partition, CommittedOffset)>,
         admission: Option<Admission>,
     ) -> Result<Option<FirstCommit>, Code> {
         let seen = self.seen.count;
@@ -254,7 +259,7 @@ impl Coordinator {
                     return Ok(Some(FirstCommit { topics, offsets }));
                 }
             }
-            table.commit(&name, &who, offsets).map(|()| None)
+            table.commit(&name, &identity, offsets).map(|()| None)
         })
         .await
     }
@@ -263,11 +268,11 @@ impl Coordinator {
     pub(crate) async fn new_topics(
         &self,
         name: GroupName,
-        who: Who,
+        identity: MemberIdentity,
         topics: BTreeSet<TopicName>,
     ) -> Result<BTreeSet<TopicName>, Code> {
         self.call(move |table| {
-            let known = table.groups.get(&name).map(|group| group.member_topics(&name, &who));
+            let known = table.groups.get(&name).map(|group| group.member_topics(&name, &identity));
             Ok(&topics - &known.unwrap_or_default())
         })
         .await
@@ -293,7 +298,10 @@ impl Coordinator {
     }
 
     /// Returns a group's committed offsets. The map is empty if the group does not exist.
-    pub(crate) async fn offsets(&self, name: GroupName) -> Result<BTreeMap<Partition, Committed>, Code> {
+    pub(crate) async fn offsets(
+        &self,
+        name: GroupName,
+    ) -> Result<BTreeMap<Partition, CommittedOffset>, Code> {
         self.call(move |table| {
             Ok(table.groups.get(&name).map(|group| group.offsets().clone()).unwrap_or_default())
         })
@@ -320,11 +328,11 @@ impl Coordinator {
     pub(crate) async fn each<T: Send + 'static>(
         &self,
         is_wanted: impl Fn(&GroupName) -> bool + Send + 'static,
-        look: impl Fn(&GroupName, Description, &BTreeMap<Partition, Committed>) -> T + Send + 'static,
+        map: impl Fn(&GroupName, Description, &BTreeMap<Partition, CommittedOffset>) -> T + Send + 'static,
     ) -> Result<Vec<T>, Code> {
         self.call(move |table| {
             let wanted = table.groups.iter().filter(|(name, _)| is_wanted(name));
-            Ok(wanted.map(|(name, group)| look(name, group.describe(), group.offsets())).collect())
+            Ok(wanted.map(|(name, group)| map(name, group.describe(), group.offsets())).collect())
         })
         .await
     }

@@ -10,7 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_proto::kafka::primitives::{read_i16, read_i32, read_string};
 
-use super::assignors::{Partitions, Subscribed};
+use super::assignors::{Partitions, SubscribedTopic};
 
 /// The protocol type of groups whose members use these formats.
 pub(super) const PROTOCOL_TYPE: &str = "consumer";
@@ -80,7 +80,7 @@ impl ClassicAssignment {
 }
 
 /// Encodes the partitions that belong to `topics`, in version 0, which every client reads.
-pub(super) fn write_assignment(partitions: &Partitions, topics: &[Subscribed]) -> Bytes {
+pub(super) fn write_assignment(partitions: &Partitions, topics: &[SubscribedTopic]) -> Bytes {
     let numbers =
         |id| Vec::from_iter(partitions.range((id, i32::MIN)..=(id, i32::MAX)).map(|(_, number)| *number));
     let assigned = topics.iter().map(|topic| (&topic.name, numbers(topic.id)));
@@ -89,7 +89,9 @@ pub(super) fn write_assignment(partitions: &Partitions, topics: &[Subscribed]) -
     out.put_i16(0);
     out.put_u32(assigned.len() as u32);
     for (name, numbers) in assigned {
-        out.put_i16(i16::try_from(name.len()).expect("the name was decoded from a string with a 16-bit length"));
+        out.put_i16(
+            i16::try_from(name.len()).expect("the name was decoded from a string with a 16-bit length"),
+        );
         out.put_slice(name.as_bytes());
         out.put_u32(numbers.len() as u32);
         numbers.into_iter().for_each(|number| out.put_i32(number));

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
 
-use super::assignors::{Partitions, Subscribed};
+use super::assignors::{Partitions, SubscribedTopic};
 use super::classic::{Classic, State};
-use super::consumer::{Beat, BeatResponse, Consumers, JOINS, Member, Subscription};
+use super::consumer::{
+    ConsumerHeartbeat, ConsumerHeartbeatResponse, Consumers, JOIN_EPOCH, Member, Subscription,
+};
 use super::headroom::{Growth, Headroom};
 use super::outbox::Outbox;
 use super::{GroupName, migration, parse_topic, records};
@@ -18,11 +20,11 @@ pub(super) const MEMBERS_MAX: usize = 1_000;
 
 /// Retention time of a committed offset. As in Kafka, an offset expires when this time has passed since both
 /// its commit and the departure of the group's last member.
-pub(super) const OFFSETS_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+pub(super) const OFFSET_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// The identity that a request claims: member id, instance id and generation.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Who {
+pub(crate) struct MemberIdentity {
     pub(crate) member: String,
     pub(crate) instance: Option<String>,
     /// The generation or member epoch. Negative for a client that is not a member of the group.
@@ -33,7 +35,7 @@ pub(crate) struct Who {
 pub(crate) type Partition = (TopicName, i32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Committed {
+pub(crate) struct CommittedOffset {
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
     pub(crate) metadata: String,
@@ -71,7 +73,7 @@ pub(crate) struct MemberDescription {
     pub(crate) is_classic: bool,
     pub(crate) epoch: i32,
     pub(crate) subscription: Subscription,
-    pub(crate) topics: Vec<Subscribed>,
+    pub(crate) topics: Vec<SubscribedTopic>,
     pub(crate) assigned: Partitions,
     pub(crate) target: Partitions,
 }
@@ -85,7 +87,7 @@ pub(super) struct Group {
     pub(super) consumers: Option<Consumers>,
     /// Ids of the member records that remain after a downgrade. They describe the group until its classic record is stored.
     downgraded: BTreeSet<String>,
-    offsets: BTreeMap<Partition, Committed>,
+    offsets: BTreeMap<Partition, CommittedOffset>,
     offsets_bytes: usize,
     /// The time at which the group was created or its last member left, in ms since 1970. `None` while the
     /// group has members.
@@ -94,8 +96,8 @@ pub(super) struct Group {
     pub(super) charged_bytes: usize,
 }
 
-fn cost((topic, _): &Partition, committed: &Committed) -> usize {
-    2 * size_of::<(Partition, Committed)>() + topic.as_str().len() + committed.metadata.len()
+fn cost((topic, _): &Partition, committed: &CommittedOffset) -> usize {
+    2 * size_of::<(Partition, CommittedOffset)>() + topic.as_str().len() + committed.metadata.len()
 }
 
 impl Group {
@@ -107,11 +109,11 @@ impl Group {
         self.classic.members.is_empty() && self.consumers.as_ref().is_none_or(Consumers::is_empty)
     }
 
-    pub(super) fn offsets(&self) -> &BTreeMap<Partition, Committed> {
+    pub(super) fn offsets(&self) -> &BTreeMap<Partition, CommittedOffset> {
         &self.offsets
     }
 
-    pub(super) fn commit_growth(&self, offsets: &BTreeMap<Partition, Committed>) -> Growth {
+    pub(super) fn commit_growth(&self, offsets: &BTreeMap<Partition, CommittedOffset>) -> Growth {
         let stored = |partition| Some(cost(partition, self.offsets.get(partition)?));
         let before: usize = offsets.keys().filter_map(stored).sum();
         let after: usize = offsets.iter().map(|(partition, committed)| cost(partition, committed)).sum();
@@ -120,7 +122,7 @@ impl Group {
     }
 
     /// Sets or removes an offset in memory, without writing a record.
-    pub(super) fn set_offset(&mut self, partition: Partition, committed: Option<Committed>) {
+    pub(super) fn set_offset(&mut self, partition: Partition, committed: Option<CommittedOffset>) {
         self.offsets_bytes -= self.offsets.remove(&partition).map_or(0, |before| cost(&partition, &before));
         if let Some(committed) = committed {
             self.offsets_bytes += cost(&partition, &committed);
@@ -132,7 +134,7 @@ impl Group {
         &mut self,
         name: &GroupName,
         partition: Partition,
-        committed: Option<Committed>,
+        committed: Option<CommittedOffset>,
         out: &mut Outbox,
     ) {
         out.records
@@ -147,18 +149,19 @@ impl Group {
 
     pub(super) fn consumer_heartbeat(
         &mut self,
-        beat: Beat,
+        heartbeat: ConsumerHeartbeat,
         mut headroom: Headroom,
         out: &mut Outbox,
-    ) -> Result<BeatResponse, Code> {
-        if self.consumers.is_none() && beat.who.generation == JOINS {
+    ) -> Result<ConsumerHeartbeatResponse, Code> {
+        if self.consumers.is_none() && heartbeat.identity.generation == JOIN_EPOCH {
             let before = self.classic.bytes();
-            let mut consumers = migration::upgrade(&mut self.classic, &beat.classic_topics, headroom, out)?;
+            let mut consumers =
+                migration::upgrade(&mut self.classic, &heartbeat.classic_topics, headroom, out)?;
             headroom.used += consumers.bytes().saturating_sub(before);
             consumers.changed.append(&mut self.downgraded);
             self.consumers = Some(consumers);
         }
-        self.consumers.as_mut().ok_or(Code::UnknownMemberId)?.heartbeat(beat, headroom, out.now)
+        self.consumers.as_mut().ok_or(Code::UnknownMemberId)?.heartbeat(heartbeat, headroom, out.now)
     }
 
     /// Adds the members that were read from the log, once all records have been read.
@@ -182,7 +185,10 @@ impl Group {
 
     /// Writes the tombstones of the group and of everything in it.
     pub(super) fn delete(mut self, name: &GroupName, out: &mut Outbox) {
-        self.classic.members.values_mut().for_each(|member| member.refuse(Code::UnknownMemberId, out));
+        self.classic
+            .members
+            .values_mut()
+            .for_each(|member| member.fail_pending_requests(Code::UnknownMemberId, out));
         self.delete_offsets(name, |_, _| true, out);
         let members = self.consumers.iter().flat_map(|consumers| consumers.members.keys());
         out.records.extend(members.chain(&self.downgraded).map(|id| (records::member_key(name, id), None)));
@@ -191,12 +197,12 @@ impl Group {
 
     /// Checks that the client may commit offsets. A client that is not a member may commit only while the
     /// group is empty.
-    pub(super) fn check_commit(&mut self, who: &Who, now: Duration) -> Result<(), Code> {
+    pub(super) fn check_commit(&mut self, identity: &MemberIdentity, now: Duration) -> Result<(), Code> {
         match &self.consumers {
-            _ if who.generation < 0 && self.is_empty() => Ok(()),
-            Some(consumers) => consumers.check_commit(who),
+            _ if identity.generation < 0 && self.is_empty() => Ok(()),
+            Some(consumers) => consumers.check_commit(identity),
             None => {
-                self.classic.hear(who, now)?;
+                self.classic.renew_session(identity, now)?;
                 if self.classic.state == State::Completing { Err(Code::RebalanceInProgress) } else { Ok(()) }
             }
         }
@@ -204,8 +210,8 @@ impl Group {
 
     /// Returns the topics that members subscribe to, or `None` if the members are not consumers.
     pub(super) fn topics(&self, name: &GroupName) -> Option<BTreeSet<TopicName>> {
-        let spelled = self.consumers.as_ref().map(Consumers::topics).or_else(|| self.classic.topics())?;
-        Some(spelled.iter().filter_map(|topic| parse_topic(&name.namespace, topic).ok()).collect())
+        let names = self.consumers.as_ref().map(Consumers::topics).or_else(|| self.classic.topics())?;
+        Some(names.iter().filter_map(|topic| parse_topic(&name.namespace, topic).ok()).collect())
     }
 
     pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
@@ -259,10 +265,10 @@ impl Group {
     /// Deletes the offsets that are too old. An offset never expires while a member may be reading its topic.
     pub(super) fn expire(&mut self, name: &GroupName, out: &mut Outbox) {
         let (now_ms, empty_since_ms) = (out.now_ms, self.empty_since_ms);
-        let is_due = |committed: &Committed| match committed.expires_ms {
+        let is_due = |committed: &CommittedOffset| match committed.expires_ms {
             Some(expires_ms) => expires_ms <= now_ms,
             None => empty_since_ms
-                .is_some_and(|since_ms| since_ms.max(committed.at_ms) + OFFSETS_KEPT_MS <= now_ms),
+                .is_some_and(|since_ms| since_ms.max(committed.at_ms) + OFFSET_RETENTION_MS <= now_ms),
         };
         if !self.offsets.values().any(is_due) {
             return;
@@ -274,7 +280,7 @@ impl Group {
     pub(super) fn delete_offsets(
         &mut self,
         name: &GroupName,
-        is_selected: impl Fn(&Partition, &Committed) -> bool,
+        is_selected: impl Fn(&Partition, &CommittedOffset) -> bool,
         out: &mut Outbox,
     ) {
         let selected = self.offsets.iter().filter(|(partition, committed)| is_selected(partition, committed));

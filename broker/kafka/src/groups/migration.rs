@@ -76,7 +76,10 @@ pub(super) fn upgrade(
     if !headroom.allows(Growth { bytes, is_addition: true }) {
         return Err(Code::GroupMaxSizeReached);
     }
-    classic.members.values_mut().for_each(|member| member.refuse(Code::RebalanceInProgress, out));
+    classic
+        .members
+        .values_mut()
+        .for_each(|member| member.fail_pending_requests(Code::RebalanceInProgress, out));
     *classic =
         Classic { protocol_type: PROTOCOL_TYPE.into(), generation: classic.generation, ..Classic::default() };
     Ok(consumers)

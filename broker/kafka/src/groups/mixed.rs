@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use magnetar_proto::kafka::Code;
 
-use super::assignors::Subscribed;
-use super::classic::{Join, Joined, METADATA_BYTES_MAX, SyncRequest, Synced, protocols_bytes};
+use super::assignors::SubscribedTopic;
+use super::classic::{Join, JoinResponse, METADATA_BYTES_MAX, SyncRequest, SyncResponse, protocols_bytes};
 use super::consumer::{Consumers, Member, Profile, Subscription};
 use super::embedded::{self, ClassicSubscription, PROTOCOL_TYPE};
-use super::group::Who;
+use super::group::MemberIdentity;
 use super::headroom::Headroom;
 
 impl Join {
@@ -42,29 +42,29 @@ impl Consumers {
         join: Join,
         headroom: Headroom,
         now: Duration,
-    ) -> Result<Joined, Code> {
+    ) -> Result<JoinResponse, Code> {
         let ClassicSubscription { topics: names, owned } =
             join.subscription().ok_or(Code::InconsistentGroupProtocol)?;
         self.check_protocols(&join)?;
-        let who = join.who;
-        if who.member.is_empty() && who.instance.is_none() && join.takes_id_first {
+        let identity = join.identity;
+        if identity.member.is_empty() && identity.instance.is_none() && join.takes_id_first {
             return Err(Code::MemberIdRequired);
         }
-        if !who.member.is_empty() {
-            match self.classic_member(&who) {
+        if !identity.member.is_empty() {
+            match self.classic_member(&identity) {
                 // Member ids are not reserved here, so a new member's id is unknown too and is accepted. A
                 // member that was removed must first drop its partitions.
                 Err(Code::UnknownMemberId)
-                    if !self.members.contains_key(&who.member)
-                        && who.instance.is_none()
+                    if !self.members.contains_key(&identity.member)
+                        && identity.instance.is_none()
                         && owned.names().next().is_none() => {}
                 checked => _ = checked?,
             }
         }
-        let id = if who.member.is_empty() { join.fresh_id } else { who.member };
+        let id = if identity.member.is_empty() { join.fresh_id } else { identity.member };
         let protocol = join.protocols[0].0.clone();
         let profile = Profile {
-            instance: self.members.get(&id).map_or(who.instance, |known| known.profile.instance.clone()),
+            instance: self.members.get(&id).map_or(identity.instance, |known| known.profile.instance.clone()),
             client_id: join.client_id,
             host: join.host,
             session: join.session,
@@ -86,17 +86,17 @@ impl Consumers {
         self.reconcile_idle(&id, &owned, now);
         let member = self.members.get_mut(&id).expect("the member was admitted above");
         (member.expires, member.due) = (now + join.session, Some(now + join.rebalance));
-        Ok(Joined { generation: member.epoch, member_id: id, protocol, ..Joined::default() })
+        Ok(JoinResponse { generation: member.epoch, member_id: id, protocol, ..JoinResponse::default() })
     }
 
     /// Checks that the classic members could still form a classic group after this join: they need a common
     /// protocol, and their metadata must fit the size limit.
     fn check_protocols(&self, join: &Join) -> Result<(), Code> {
-        let who = &join.who;
+        let identity = &join.identity;
         let is_other = |(id, member): &(&String, &Member)| {
             member.is_classic()
-                && **id != who.member
-                && (who.instance.is_none() || member.profile.instance != who.instance)
+                && **id != identity.member
+                && (identity.instance.is_none() || member.profile.instance != identity.instance)
         };
         let others = || self.members.iter().filter(is_other).map(|(_, member)| member);
         if !join.protocols.iter().any(|(name, _)| others().all(|member| member.supports(name))) {
@@ -109,22 +109,26 @@ impl Consumers {
         Ok(())
     }
 
-    pub(super) fn classic_sync(&mut self, sync: SyncRequest, now: Duration) -> Result<Synced, Code> {
-        let member = self.renew_session(&sync.who, now)?;
+    pub(super) fn classic_sync(&mut self, sync: SyncRequest, now: Duration) -> Result<SyncResponse, Code> {
+        let member = self.renew_session(&sync.identity, now)?;
         let protocol = sync.protocol.unwrap_or_else(|| member.profile.protocols[0].0.clone());
         if !member.supports(&protocol) || sync.protocol_type.is_some_and(|name| name != PROTOCOL_TYPE) {
             return Err(Code::InconsistentGroupProtocol);
         }
         member.due = (!member.revoked.is_empty()).then(|| now + member.profile.rebalance);
         let assignment = embedded::write_assignment(&member.assigned, &member.profile.topics);
-        Ok(Synced { protocol_type: PROTOCOL_TYPE.into(), protocol, assignment })
+        Ok(SyncResponse { protocol_type: PROTOCOL_TYPE.into(), protocol, assignment })
     }
 
     /// Handles a classic member's Heartbeat. Returns the topic names that the member subscribes to, for
     /// [`Self::refresh_topics`].
-    pub(super) fn classic_heartbeat(&mut self, who: &Who, now: Duration) -> Result<Vec<String>, Code> {
-        self.renew_session(who, now)?;
-        let member = &self.members[&who.member];
+    pub(super) fn classic_heartbeat(
+        &mut self,
+        identity: &MemberIdentity,
+        now: Duration,
+    ) -> Result<Vec<String>, Code> {
+        self.renew_session(identity, now)?;
+        let member = &self.members[&identity.member];
         // A rejoin interrupts an eager member, so the member is asked to rejoin only when all its new
         // partitions are free.
         let can_gain = member.assigned.len() < member.target.len()
@@ -132,7 +136,7 @@ impl Consumers {
         if member.epoch == self.epoch && member.revoked.is_empty() && !can_gain {
             return Ok(member.profile.subscription.names.clone());
         }
-        let member = self.members.get_mut(&who.member).expect("`renew_session` has found the member");
+        let member = self.members.get_mut(&identity.member).expect("`renew_session` has found the member");
         member.due.get_or_insert(now + member.profile.rebalance);
         Err(Code::RebalanceInProgress)
     }
@@ -143,7 +147,7 @@ impl Consumers {
         &mut self,
         id: &str,
         names: &[String],
-        topics: Vec<Subscribed>,
+        topics: Vec<SubscribedTopic>,
         headroom: Headroom,
     ) {
         let Some(known) = self.members.get(id).map(|member| &member.profile) else { return };
@@ -155,17 +159,17 @@ impl Consumers {
         }
     }
 
-    fn classic_member(&self, who: &Who) -> Result<&Member, Code> {
-        Some(self.member(who)?).filter(|member| member.is_classic()).ok_or(Code::UnknownMemberId)
+    fn classic_member(&self, identity: &MemberIdentity) -> Result<&Member, Code> {
+        Some(self.member(identity)?).filter(|member| member.is_classic()).ok_or(Code::UnknownMemberId)
     }
 
-    fn renew_session(&mut self, who: &Who, now: Duration) -> Result<&mut Member, Code> {
-        self.classic_member(who)?;
-        let member = self.members.get_mut(&who.member).expect("`classic_member` has found the member");
-        if who.generation == member.epoch {
+    fn renew_session(&mut self, identity: &MemberIdentity, now: Duration) -> Result<&mut Member, Code> {
+        self.classic_member(identity)?;
+        let member = self.members.get_mut(&identity.member).expect("`classic_member` has found the member");
+        if identity.generation == member.epoch {
             member.expires = now + member.profile.session;
             Ok(member)
-        } else if who.generation == member.former_epoch {
+        } else if identity.generation == member.former_epoch {
             // The request was sent before the member's own join completed. ILLEGAL_GENERATION would make the
             // member drop its partitions without a commit.
             Err(Code::RebalanceInProgress)

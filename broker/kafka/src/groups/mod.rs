@@ -27,13 +27,13 @@ use std::fmt;
 use magnetar_broker_core::coordinator::StateTopic;
 use magnetar_common::topic_name::NamespaceName;
 
-pub(crate) use assignors::{Assignor, Partitions, Subscribed};
-pub(crate) use classic::{Join, Joined, SyncRequest};
-pub(crate) use consumer::{Beat, ResolvedTopics, Subscription};
+pub(crate) use assignors::{Assignor, Partitions, SubscribedTopic};
+pub(crate) use classic::{Join, JoinResponse, SyncRequest};
+pub(crate) use consumer::{ConsumerHeartbeat, ResolvedTopics, Subscription};
 pub(crate) use coordinator::{Admission, Coordinator, Coordinators, HeartbeatContext};
-pub(crate) use group::{Committed, Description, MemberDescription, Partition, Who};
+pub(crate) use group::{CommittedOffset, Description, MemberDescription, MemberIdentity, Partition};
 pub(crate) use purge::Purge;
-pub(crate) use topic_names::{parse_topic, spell_topic};
+pub(crate) use topic_names::{parse_topic, short_topic_name};
 pub(crate) use usage::UsageByTopic;
 
 /// The topic that stores the groups of all tenants.

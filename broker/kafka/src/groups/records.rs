@@ -26,10 +26,10 @@ use magnetar_common::topic_name::{decode, encode};
 use magnetar_proto::kafka::primitives::{read_bytes, read_nullable_string};
 
 use super::GroupName;
-use super::assignors::{Assignor, Partitions, Subscribed};
+use super::assignors::{Assignor, Partitions, SubscribedTopic};
 use super::classic::{self, Classic, State};
 use super::consumer::{Member, Profile, Subscription};
-use super::group::{Committed, Group, Partition};
+use super::group::{CommittedOffset, Group, Partition};
 
 const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
@@ -41,8 +41,8 @@ const MEMBER_TOPIC: &str = "non-persistent://pulsar/kafka/member-";
 const MEMBER_VALUE: i16 = 0;
 
 /// A decoded record. `None` is a tombstone.
-pub(super) enum Stored {
-    Offset(Partition, Option<Committed>),
+pub(super) enum StoredRecord {
+    Offset(Partition, Option<CommittedOffset>),
     Group(Option<StoredGroup>),
     Member(String, Option<Member>),
 }
@@ -63,7 +63,9 @@ fn encoded(version: i16, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 
 fn put_text<'a>(out: &mut BytesMut, text: impl Into<Option<&'a str>>) {
     let text = text.into();
-    out.put_i16(text.map_or(-1, |text| i16::try_from(text.len()).expect("the request handlers limit the length of every stored string")));
+    out.put_i16(text.map_or(-1, |text| {
+        i16::try_from(text.len()).expect("the request handlers limit the length of every stored string")
+    }));
     out.put_slice(text.unwrap_or_default().as_bytes());
 }
 
@@ -98,7 +100,7 @@ pub(super) fn offset_key(group: &GroupName, (topic, number): &Partition) -> Byte
     key_of_offset(group, topic.as_str(), *number)
 }
 
-pub(super) fn offset_value(committed: &Committed) -> Bytes {
+pub(super) fn offset_value(committed: &CommittedOffset) -> Bytes {
     encoded(VALUE, |out| {
         out.put_i64(committed.offset);
         out.put_i32(committed.leader_epoch);
@@ -144,7 +146,7 @@ pub(super) fn member_key(group: &GroupName, id: &str) -> Bytes {
 }
 
 pub(super) fn member_value(member: &Member) -> Bytes {
-    let no_offset = Committed {
+    let no_offset = CommittedOffset {
         offset: -1,
         leader_epoch: -1,
         metadata: String::new(),
@@ -182,7 +184,7 @@ pub(super) fn member_value(member: &Member) -> Bytes {
 
 /// Decodes a stored record. Returns `None` if the format is unknown or the record is malformed. The caller
 /// must start the members' timeouts.
-pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>) -> Option<(GroupName, Stored)> {
+pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>) -> Option<(GroupName, StoredRecord)> {
     let (kind, group) = (key.try_get_i16().ok()?, GroupName::parse(&text(&mut key)?)?);
     if value.as_mut().is_some_and(|value| value.try_get_i16() != Ok(VALUE)) {
         return None;
@@ -191,11 +193,13 @@ pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>) -> Option<(GroupNam
         OFFSET_KEY => {
             let (topic, number) = (text(&mut key)?, key.try_get_i32().ok()?);
             match topic.strip_prefix(MEMBER_TOPIC) {
-                Some(id) => Stored::Member(decode(id)?, unless_tombstone(value, member)?),
-                None => Stored::Offset((topic.parse().ok()?, number), unless_tombstone(value, committed)?),
+                Some(id) => StoredRecord::Member(decode(id)?, unless_tombstone(value, member)?),
+                None => {
+                    StoredRecord::Offset((topic.parse().ok()?, number), unless_tombstone(value, committed)?)
+                }
             }
         }
-        GROUP_KEY => Stored::Group(unless_tombstone(value, stored_group)?),
+        GROUP_KEY => StoredRecord::Group(unless_tombstone(value, stored_group)?),
         _ => return None,
     };
     Some((group, stored))
@@ -230,13 +234,13 @@ fn bytes(rest: &mut Bytes) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&read_bytes(rest).ok()?))
 }
 
-fn committed(rest: &mut Bytes) -> Option<Committed> {
+fn committed(rest: &mut Bytes) -> Option<CommittedOffset> {
     let committed = without_expiry(rest)?;
-    Some(Committed { expires_ms: rest.try_get_u64().ok(), ..committed })
+    Some(CommittedOffset { expires_ms: rest.try_get_u64().ok(), ..committed })
 }
 
-fn without_expiry(rest: &mut Bytes) -> Option<Committed> {
-    Some(Committed {
+fn without_expiry(rest: &mut Bytes) -> Option<CommittedOffset> {
+    Some(CommittedOffset {
         offset: rest.try_get_i64().ok()?,
         leader_epoch: rest.try_get_i32().ok()?,
         metadata: text(rest)?,
@@ -277,7 +281,7 @@ fn member(rest: &mut Bytes) -> Option<Member> {
         return None;
     }
     let topic = |rest: &mut Bytes| {
-        Some(Subscribed {
+        Some(SubscribedTopic {
             id: rest.try_get_u128().ok()?,
             name: long_text(rest)?,
             partitions: rest.try_get_i32().ok()?,

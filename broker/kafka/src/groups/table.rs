@@ -11,20 +11,20 @@ use magnetar_proto::kafka::Code;
 use parking_lot::Mutex;
 
 use super::GroupName;
-use super::assignors::Subscribed;
-use super::classic::{Join, Joined, SyncRequest, Synced};
-use super::consumer::{Beat, BeatResponse, Consumers, Member};
-use super::group::{Committed, Group, Partition, Who};
+use super::assignors::SubscribedTopic;
+use super::classic::{Join, JoinResponse, SyncRequest, SyncResponse};
+use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Consumers, Member};
+use super::group::{CommittedOffset, Group, MemberIdentity, Partition};
 use super::headroom::Headroom;
 use super::outbox::{Outbox, Reply};
 use super::purge::{History, LastPurge, Purge};
-use super::records::{self, Stored, StoredGroup};
+use super::records::{self, StoredGroup, StoredRecord};
 
 /// Interval between checks for expired offsets. It is short so that a coordinator that moves often still makes the check.
-pub(super) const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+pub(super) const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Interval between checks for groups without members and offsets.
-pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(10 * 60);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct Table {
     pub(super) groups: BTreeMap<GroupName, Group>,
@@ -48,8 +48,8 @@ impl Table {
             restored_members: HashMap::new(),
             bytes: HashMap::new(),
             deadline: now,
-            expire_at: now + EXPIRE_EVERY,
-            sweep_at: now + SWEEP_EVERY,
+            expire_at: now + EXPIRY_CHECK_INTERVAL,
+            sweep_at: now + SWEEP_INTERVAL,
             purges: History::default(),
             last_purge: Arc::new(Mutex::new(LastPurge { count: 0, at: now })),
             out: Outbox::default(),
@@ -57,17 +57,17 @@ impl Table {
     }
 
     /// Applies a stored record.
-    pub(super) fn restore(&mut self, name: GroupName, stored: Stored) {
+    pub(super) fn restore(&mut self, name: GroupName, stored: StoredRecord) {
         let group = self.groups.entry(name.clone()).or_insert_with(|| Group::empty_since(0));
         match stored {
-            Stored::Offset(partition, committed) => group.set_offset(partition, committed),
-            Stored::Member(id, Some(member)) => {
+            StoredRecord::Offset(partition, committed) => group.set_offset(partition, committed),
+            StoredRecord::Member(id, Some(member)) => {
                 _ = self.restored_members.entry(name).or_default().insert(id, member)
             }
-            Stored::Member(id, None) => {
+            StoredRecord::Member(id, None) => {
                 _ = self.restored_members.get_mut(&name).and_then(|all| all.remove(&id))
             }
-            Stored::Group(Some(StoredGroup { classic, empty_since_ms, consumer_epoch })) => {
+            StoredRecord::Group(Some(StoredGroup { classic, empty_since_ms, consumer_epoch })) => {
                 (group.classic, group.empty_since_ms) = (classic, empty_since_ms);
                 group.consumers = consumer_epoch.map(|epoch| Consumers {
                     epoch,
@@ -76,7 +76,7 @@ impl Table {
                 });
             }
             // The tombstones of the group's offsets and members precede this record.
-            Stored::Group(None) => drop(self.groups.remove(&name)),
+            StoredRecord::Group(None) => drop(self.groups.remove(&name)),
         }
     }
 
@@ -130,7 +130,7 @@ impl Table {
         outcome
     }
 
-    pub(super) fn join(&mut self, name: &GroupName, join: Join, reply: Reply<Joined>) {
+    pub(super) fn join(&mut self, name: &GroupName, join: Join, reply: Reply<JoinResponse>) {
         if let Err(code) = self.check_name(name) {
             return self.out.answer(reply, Err(code));
         }
@@ -149,7 +149,7 @@ impl Table {
         });
     }
 
-    pub(super) fn sync(&mut self, name: &GroupName, sync: SyncRequest, reply: Reply<Synced>) {
+    pub(super) fn sync(&mut self, name: &GroupName, sync: SyncRequest, reply: Reply<SyncResponse>) {
         let headroom = self.headroom(name);
         self.change(name, |group, out| match group.active_consumers() {
             Some(consumers) => out.answer(reply, consumers.classic_sync(sync, out.now)),
@@ -159,13 +159,17 @@ impl Table {
 
     /// Handles a classic Heartbeat. If the group uses the consumer protocol, returns the topic names for
     /// [`Self::refresh_topics`].
-    pub(super) fn heartbeat(&mut self, name: &GroupName, who: &Who) -> Result<Option<Vec<String>>, Code> {
+    pub(super) fn heartbeat(
+        &mut self,
+        name: &GroupName,
+        identity: &MemberIdentity,
+    ) -> Result<Option<Vec<String>>, Code> {
         let group = self.groups.get_mut(name).ok_or(Code::UnknownMemberId)?;
         let Some(consumers) = group.active_consumers() else {
             // A heartbeat only postpones a deadline, so nothing is stored and the table's timer stays valid.
-            return group.classic.heartbeat(who, self.out.now).map(|()| None);
+            return group.classic.heartbeat(identity, self.out.now).map(|()| None);
         };
-        let outcome = consumers.classic_heartbeat(who, self.out.now);
+        let outcome = consumers.classic_heartbeat(identity, self.out.now);
         self.deadline = consumers.deadline().map_or(self.deadline, |at| at.min(self.deadline));
         outcome.map(Some)
     }
@@ -175,7 +179,7 @@ impl Table {
         name: &GroupName,
         id: &str,
         names: &[String],
-        topics: Vec<Subscribed>,
+        topics: Vec<SubscribedTopic>,
     ) {
         let headroom = self.headroom(name);
         self.change(name, |group, _| {
@@ -185,31 +189,35 @@ impl Table {
         });
     }
 
-    pub(super) fn leave(&mut self, name: &GroupName, who: Who) -> Result<(), Code> {
+    pub(super) fn leave(&mut self, name: &GroupName, identity: MemberIdentity) -> Result<(), Code> {
         self.change(name, |group, out| match &mut group.consumers {
-            Some(consumers) => consumers.leave(&who),
-            None => group.classic.leave(who, out),
+            Some(consumers) => consumers.leave(&identity),
+            None => group.classic.leave(identity, out),
         })
     }
 
-    pub(super) fn consumer_heartbeat(&mut self, name: &GroupName, beat: Beat) -> Result<BeatResponse, Code> {
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        name: &GroupName,
+        heartbeat: ConsumerHeartbeat,
+    ) -> Result<ConsumerHeartbeatResponse, Code> {
         self.check_name(name)?;
         let headroom = self.headroom(name);
-        self.change(name, |group, out| group.consumer_heartbeat(beat, headroom, out))
+        self.change(name, |group, out| group.consumer_heartbeat(heartbeat, headroom, out))
     }
 
     pub(super) fn commit(
         &mut self,
         name: &GroupName,
-        who: &Who,
-        offsets: Vec<(Partition, Committed)>,
+        identity: &MemberIdentity,
+        offsets: Vec<(Partition, CommittedOffset)>,
     ) -> Result<(), Code> {
         self.check_name(name)?;
         let headroom = self.headroom(name);
         // If a request names a partition twice, the last offset counts.
         let offsets = BTreeMap::from_iter(offsets);
         self.change(name, |group, out| {
-            group.check_commit(who, out.now)?;
+            group.check_commit(identity, out.now)?;
             if !headroom.allows(group.commit_growth(&offsets)) {
                 return Err(Code::InvalidCommitOffsetSize);
             }
@@ -279,12 +287,12 @@ impl Table {
     pub(super) fn on_timer(&mut self) {
         let (now, sweeps) = (self.out.now, self.sweep_at <= self.out.now);
         if sweeps {
-            self.sweep_at = now + SWEEP_EVERY;
+            self.sweep_at = now + SWEEP_INTERVAL;
             self.bytes.retain(|_, bytes| *bytes > 0);
         }
         let expires = self.expire_at <= now;
         if expires {
-            self.expire_at = now + EXPIRE_EVERY;
+            self.expire_at = now + EXPIRY_CHECK_INTERVAL;
         }
         self.deadline = self.sweep_at.min(self.expire_at);
         for name in Vec::from_iter(self.groups.keys().cloned()) {

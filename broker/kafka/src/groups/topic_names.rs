@@ -11,8 +11,10 @@ const ESCAPED_SUFFIX: &str = "-partition=";
 /// The reason why a name does not identify a topic that Kafka clients can use.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidTopic {
-    #[error("a topic name must have 1 to 249 letters, digits, '.', '_' or '-', or have the form \
-         tenant/namespace/name")]
+    #[error(
+        "a topic name must have 1 to 249 letters, digits, '.', '_' or '-', or have the form \
+         tenant/namespace/name"
+    )]
     Characters,
     #[error(transparent)]
     Pulsar(#[from] InvalidName),
@@ -55,13 +57,13 @@ pub(crate) fn parse_topic(namespace: &NamespaceName, name: &str) -> Result<Topic
     if name.contains("://") || !is_kafka_name(topic.local()) {
         return Err(InvalidTopic::Partition);
     }
-    let escaped =
-        replace_last(topic.local(), PARTITION_SUFFIX, ESCAPED_SUFFIX).expect("the name of a partition contains the partition suffix");
+    let escaped = replace_last(topic.local(), PARTITION_SUFFIX, ESCAPED_SUFFIX)
+        .expect("the name of a partition contains the partition suffix");
     Ok(TopicName::new(Domain::Persistent, topic.namespace().clone(), &escaped)?)
 }
 
 /// Returns the shortest name that [`parse_topic`] maps to this topic.
-pub(crate) fn spell_topic(namespace: &NamespaceName, topic: &TopicName) -> String {
+pub(crate) fn short_topic_name(namespace: &NamespaceName, topic: &TopicName) -> String {
     let unescaped = replace_last(topic.local(), ESCAPED_SUFFIX, PARTITION_SUFFIX)
         .filter(|name| parse_topic(topic.namespace(), name).as_ref() == Ok(topic));
     let local = unescaped.as_deref().unwrap_or(topic.local());
@@ -95,7 +97,7 @@ mod tests {
             let namespace = NamespaceName::default_namespace();
             let topic = parse_topic(&namespace, &name).unwrap();
             prop_assert_eq!(topic.partition(), None);
-            prop_assert_eq!(spell_topic(&namespace, &topic.with_partition(1).without_partition()), name);
+            prop_assert_eq!(short_topic_name(&namespace, &topic.with_partition(1).without_partition()), name);
         }
 
         #[test]
@@ -105,7 +107,7 @@ mod tests {
             let own = NamespaceName::default_namespace();
             let topic = format!("{namespace}/{local}").parse::<TopicName>().unwrap();
             if topic.partition().is_none() {
-                prop_assert_eq!(parse_topic(&own, &spell_topic(&own, &topic)), Ok(topic));
+                prop_assert_eq!(parse_topic(&own, &short_topic_name(&own, &topic)), Ok(topic));
             }
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
 
-use super::group::{Group, Who};
+use super::group::{Group, MemberIdentity};
 use super::{GroupName, classic, consumer, embedded, parse_topic};
 
 /// The number of subscriptions and consumers that groups have on each topic. Topics that no group uses are
@@ -21,12 +21,12 @@ impl Group {
     }
 
     /// Returns the topics of the member that a request updates or replaces. A new member has none.
-    pub(super) fn member_topics(&self, name: &GroupName, who: &Who) -> BTreeSet<TopicName> {
+    pub(super) fn member_topics(&self, name: &GroupName, identity: &MemberIdentity) -> BTreeSet<TopicName> {
         let topics = match &self.consumers {
-            Some(consumers) => {
-                consumers.rejoining(&who.member, &who.instance).map(|member| consumer_topics(name, member))
-            }
-            None => self.classic.rejoining(who).map(|member| self.classic_topics(name, member)),
+            Some(consumers) => consumers
+                .rejoining(&identity.member, &identity.instance)
+                .map(|member| consumer_topics(name, member)),
+            None => self.classic.rejoining(identity).map(|member| self.classic_topics(name, member)),
         };
         topics.unwrap_or_default()
     }

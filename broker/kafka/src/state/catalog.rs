@@ -11,14 +11,14 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Kafka;
 
-const REMEMBERED_MAX: usize = 1 << 16;
+const CACHED_TOPICS_MAX: usize = 1 << 16;
 
 /// Timeout for reading from the metadata store. After the timeout the last cached description is used, so
 /// that open topics keep working.
-const PATIENCE: Duration = Duration::from_secs(3);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Described {
+pub(crate) struct TopicDescription {
     pub(crate) name: TopicName,
     /// The topic id. It is random if a Kafka client created the topic, and is otherwise derived from the
     /// topic's name and incarnation.
@@ -28,7 +28,7 @@ pub(crate) struct Described {
     pub(crate) partitioned: u32,
 }
 
-impl Described {
+impl TopicDescription {
     pub(crate) fn partitions(&self) -> i32 {
         self.partitioned.max(1).cast_signed()
     }
@@ -44,17 +44,17 @@ impl Described {
 }
 
 #[derive(Default)]
-pub(super) struct Catalog(Mutex<Remembered>);
+pub(super) struct Catalog(Mutex<Cache>);
 
 #[derive(Default)]
-struct Remembered {
+struct Cache {
     /// Each topic's description, with the value of the policy change counter and the time when it was read.
-    by_name: HashMap<TopicName, (Described, u64, Duration)>,
+    by_name: HashMap<TopicName, (TopicDescription, u64, Duration)>,
     by_id: HashMap<u128, TopicName>,
 }
 
 impl Catalog {
-    fn lock(&self) -> MutexGuard<'_, Remembered> {
+    fn lock(&self) -> MutexGuard<'_, Cache> {
         self.0.lock()
     }
 }
@@ -66,7 +66,7 @@ impl Kafka {
         &self,
         topic: &TopicName,
         age_max: Duration,
-    ) -> Result<Option<Described>, StoreError> {
+    ) -> Result<Option<TopicDescription>, StoreError> {
         let (changes, now) = (self.service.policies.changes().count(), self.service.clock.now());
         let known = self.state.catalog.lock().by_name.get(topic).cloned();
         if let Some((known, ..)) =
@@ -76,12 +76,12 @@ impl Kafka {
         }
         let read = tokio::select! {
             read = self.read_described(topic) => read,
-            () = self.service.clock.sleep(PATIENCE) => Err(StoreError::Metadata("the request timed out".into())),
+            () = self.service.clock.sleep(METADATA_TIMEOUT) => Err(StoreError::Metadata("the request timed out".into())),
         };
-        let Remembered { by_name, by_id } = &mut *self.state.catalog.lock();
+        let Cache { by_name, by_id } = &mut *self.state.catalog.lock();
         match read {
             Ok(Some(described)) => {
-                if by_id.len() >= REMEMBERED_MAX {
+                if by_id.len() >= CACHED_TOPICS_MAX {
                     (*by_name, *by_id) = Default::default();
                 }
                 by_id.insert(described.id, topic.clone());
@@ -101,7 +101,7 @@ impl Kafka {
         self.state.catalog.lock().by_id.get(&id).cloned()
     }
 
-    async fn read_described(&self, topic: &TopicName) -> Result<Option<Described>, StoreError> {
+    async fn read_described(&self, topic: &TopicName) -> Result<Option<TopicDescription>, StoreError> {
         let partitioned = match self.service.topics.partitions_for_use(topic, false).await {
             Ok(partitions) => partitions,
             Err(LoadError::Store(error)) => return Err(error),
@@ -118,7 +118,7 @@ impl Kafka {
                 derived_id(topic, incarnation)
             }
         };
-        Ok(Some(Described { name: topic.clone(), id, partitioned }))
+        Ok(Some(TopicDescription { name: topic.clone(), id, partitioned }))
     }
 }
 

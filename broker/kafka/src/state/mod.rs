@@ -11,7 +11,7 @@ use std::sync::Arc;
 use magnetar_broker_core::service::{BrokerService, KeyedLocks};
 use magnetar_common::topic_name::NamespaceName;
 
-pub(crate) use catalog::Described;
+pub(crate) use catalog::TopicDescription;
 pub(crate) use coordination::{groups_namespace, shard_topic};
 
 use crate::groups::Coordinators;

@@ -16,6 +16,7 @@ use crate::groups::{Purge, SHARDS};
 
 /// Maximum number of attempts to purge at a coordinator that is moving or loading.
 const ATTEMPTS_MAX: usize = 4;
+/// Delay between two attempts to purge at a coordinator.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Timeout for reading from the metadata store. After the timeout, the last known state of a namespace is
@@ -57,16 +58,16 @@ impl PurgeRequest {
 
 /// Namespaces that existed and were not marked as deleted when they were last read.
 #[derive(Default)]
-pub(super) struct LiveNamespaces(Mutex<HashMap<NamespaceName, Reading>>);
+pub(super) struct LiveNamespaces(Mutex<HashMap<NamespaceName, NamespaceRead>>);
 
 #[derive(Clone, Copy)]
-struct Reading {
+struct NamespaceRead {
     policy_changes: u64,
     started_at: Duration,
 }
 
 impl LiveNamespaces {
-    fn lock(&self) -> MutexGuard<'_, HashMap<NamespaceName, Reading>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<NamespaceName, NamespaceRead>> {
         self.0.lock()
     }
 }
@@ -78,7 +79,7 @@ impl Kafka {
         namespace: &NamespaceName,
         not_before: Duration,
     ) -> Result<bool, StoreError> {
-        let reading = Reading {
+        let reading = NamespaceRead {
             policy_changes: self.service.policies.changes().count(),
             started_at: self.service.clock.now(),
         };
@@ -138,14 +139,15 @@ impl Kafka {
         if owner == self.service.advertised {
             return self.purge_here(shard, purge.clone()).await;
         }
-        let body = serde_json::to_vec(&PurgeRequest::new(shard, purge)).expect("a purge request always serializes to JSON");
-        let answer = self.service.call_broker(&owner, Method::POST, "/admin/v2/kafka/purge", body).await;
-        let answer = answer.map_err(|error| unavailable(shard, error))?;
-        if answer.is_success() {
+        let body = serde_json::to_vec(&PurgeRequest::new(shard, purge))
+            .expect("a purge request always serializes to JSON");
+        let response = self.service.call_broker(&owner, Method::POST, "/admin/v2/kafka/purge", body).await;
+        let response = response.map_err(|error| unavailable(shard, error))?;
+        if response.is_success() {
             return Ok(());
         }
         // During a rolling upgrade, deletions and the creation of namespaces must keep working.
-        if matches!(answer.status, 404 | 405) {
+        if matches!(response.status, 404 | 405) {
             tracing::warn!(
                 broker = owner.http_url,
                 ?purge,
@@ -154,8 +156,11 @@ impl Kafka {
             );
             return Ok(());
         }
-        let reason = String::from_utf8_lossy(&answer.body);
-        Err(unavailable(shard, format!("broker {} responded with status {} {reason}", owner.http_url, answer.status)))
+        let reason = String::from_utf8_lossy(&response.body);
+        Err(unavailable(
+            shard,
+            format!("broker {} responded with status {} {reason}", owner.http_url, response.status),
+        ))
     }
 
     /// Runs a purge that another broker has requested.

@@ -50,14 +50,14 @@ impl Kafka {
     ) -> Result<UsageByTopic, GroupsError> {
         let body = serde_json::to_vec(&Vec::from_iter(topics.iter().map(TopicName::as_str)))
             .expect("a list of strings always serializes to JSON");
-        let answer = self.service.call_broker(broker, Method::POST, PATH, body).await;
-        let answer = answer.map_err(|error| GroupsError::CoordinatorUnavailable(error.to_string()))?;
+        let response = self.service.call_broker(broker, Method::POST, PATH, body).await;
+        let response = response.map_err(|error| GroupsError::CoordinatorUnavailable(error.to_string()))?;
         // During a rolling upgrade, the groups at an older broker do not count.
-        if matches!(answer.status, 404 | 405) {
+        if matches!(response.status, 404 | 405) {
             return Ok(UsageByTopic::new());
         }
         let by_name: BTreeMap<String, ConsumerUsage> =
-            answer.json().map_err(GroupsError::CoordinatorUnavailable)?;
+            response.json().map_err(GroupsError::CoordinatorUnavailable)?;
         Ok(topics.iter().filter_map(|topic| Some((topic.clone(), *by_name.get(topic.as_str())?))).collect())
     }
 }

@@ -13,9 +13,9 @@ use magnetar_proto::pulsar::api;
 use tokio::sync::mpsc;
 
 use crate::connection::commands::Request;
-use crate::connection::context::{Context, Room};
+use crate::connection::context::{Context, RequestPermit};
 use crate::outbound::State;
-use crate::wire::refusal::Refusal;
+use crate::wire::error::PulsarError;
 
 /// The AUTH_CHALLENGE data that asks a client for fresh credentials.
 const REFRESH: &[u8] = b"PULSAR_AUTH_REFRESH";
@@ -23,7 +23,7 @@ const REFRESH: &[u8] = b"PULSAR_AUTH_REFRESH";
 /// The reader's handle to the task that authorizes requests and renews credentials.
 pub(crate) struct Guard {
     /// The queue of requests that await authorization. Bounded by the connection's request semaphore.
-    requests: mpsc::UnboundedSender<Box<(Room, Request)>>,
+    requests: mpsc::UnboundedSender<Box<(RequestPermit, Request)>>,
     renewals: mpsc::Sender<api::AuthData>,
 }
 
@@ -46,9 +46,9 @@ impl Guard {
         Self { requests, renewals }
     }
 
-    pub(crate) fn on_request(&self, room: Room, request: Request) {
+    pub(crate) fn on_request(&self, request_permit: RequestPermit, request: Request) {
         // Sending fails only when the connection is closing.
-        let _ = self.requests.send(Box::new((room, request)));
+        let _ = self.requests.send(Box::new((request_permit, request)));
     }
 
     pub(crate) fn on_renewal(&self, credentials: api::AuthData) {
@@ -89,27 +89,31 @@ async fn renew(context: &Context, session: &Session, mut responses: mpsc::Receiv
 async fn check_requests(
     context: &Context,
     session: &Session,
-    mut requests: mpsc::UnboundedReceiver<Box<(Room, Request)>>,
+    mut requests: mpsc::UnboundedReceiver<Box<(RequestPermit, Request)>>,
 ) {
     while let Some(next) = requests.recv().await {
         match permit(session, &next.1).boxed().await {
             Ok(permit) => {
-                let (room, request) = *next;
-                context.permitted(permit).on_request(room, request);
+                let (request_permit, request) = *next;
+                context.permitted(permit).on_request(request_permit, request);
             }
-            Err(refusal) => refuse(context, &next.1, refusal),
+            Err(error) => reject(context, &next.1, error),
         }
     }
 }
 
-async fn permit(session: &Session, request: &Request) -> Result<Permit, Refusal> {
+async fn permit(session: &Session, request: &Request) -> Result<Permit, PulsarError> {
     Ok(session.permit(request.permissions()?).await?)
 }
 
-fn refuse(context: &Context, request: &Request, refusal: Refusal) {
-    tracing::info!(peer = context.outbound.client().address, reason = refusal.message, "rejected a request that could not be authorized");
-    match request.refused(refusal) {
-        Some(answer) => context.send(answer),
+fn reject(context: &Context, request: &Request, error: PulsarError) {
+    tracing::info!(
+        peer = context.outbound.client().address,
+        reason = error.message,
+        "rejected a request that could not be authorized"
+    );
+    match request.error_response(error) {
+        Some(response) => context.send(response),
         None => context.outbound.close(),
     }
 }

@@ -7,27 +7,29 @@ use magnetar_proto::pulsar::{Command, api};
 use crate::connection::commands::Request;
 use crate::discovery::lookup;
 use crate::scalable::{layouts, members, scalable_watchers};
-use crate::wire::refusal::Refusal;
+use crate::wire::error::PulsarError;
 
 /// Maximum length of a topic, namespace or subscription name. Names are cached and logged even for roles
 /// without any permission.
 const NAME_BYTES_MAX: usize = 4096;
 
-fn check_length(name: &str) -> Result<&str, Refusal> {
+fn check_length(name: &str) -> Result<&str, PulsarError> {
     match name.len() <= NAME_BYTES_MAX {
         true => Ok(name),
-        false => Err(Refusal::not_allowed(format!("a topic, namespace or subscription name must not be longer than {NAME_BYTES_MAX} bytes"))),
+        false => Err(PulsarError::not_allowed(format!(
+            "a topic, namespace or subscription name must not be longer than {NAME_BYTES_MAX} bytes"
+        ))),
     }
 }
 
 impl Request {
     /// Returns the permissions that this request needs; all of them are required. SEND, FLOW and ACK need
     /// none, because they refer to a producer or consumer that was already authorized.
-    pub(crate) fn permissions(&self) -> Result<Vec<Permission>, Refusal> {
-        let topic = |name: &str| Ok::<_, Refusal>(Scope::Topic(check_length(name)?.parse()?));
-        let namespace = |name: &str| Ok::<_, Refusal>(Scope::Namespace(check_length(name)?.parse()?));
+    pub(crate) fn permissions(&self) -> Result<Vec<Permission>, PulsarError> {
+        let topic = |name: &str| Ok::<_, PulsarError>(Scope::Topic(check_length(name)?.parse()?));
+        let namespace = |name: &str| Ok::<_, PulsarError>(Scope::Namespace(check_length(name)?.parse()?));
         let consume = |name: &str, subscription: &str| {
-            Ok::<_, Refusal>(Permission::Consume(
+            Ok::<_, PulsarError>(Permission::Consume(
                 topic(name)?,
                 Subscriptions::Named(check_length(subscription)?.to_owned()),
             ))
@@ -63,21 +65,23 @@ impl Request {
 
     /// Returns the response that reports `error` for this request, or `None` for a request that needs no
     /// permission.
-    pub(crate) fn refused(&self, refusal: Refusal) -> Option<Command> {
-        let (error_code, error_message) = (Some(refusal.code as i32), Some(refusal.message.clone()));
+    pub(crate) fn error_response(&self, error: PulsarError) -> Option<Command> {
+        let (error_code, error_message) = (Some(error.code as i32), Some(error.message.clone()));
         Some(match self {
-            Self::Producer(command) => refusal.answer(command.request_id).into(),
-            Self::Subscribe(command) => refusal.answer(command.request_id).into(),
-            Self::GetTopicsOfNamespace(command) => refusal.answer(command.request_id).into(),
-            Self::WatchTopicList(command) => refusal.answer(command.request_id).into(),
+            Self::Producer(command) => error.into_command(command.request_id).into(),
+            Self::Subscribe(command) => error.into_command(command.request_id).into(),
+            Self::GetTopicsOfNamespace(command) => error.into_command(command.request_id).into(),
+            Self::WatchTopicList(command) => error.into_command(command.request_id).into(),
             Self::PartitionMetadata(command) => {
-                lookup::partitions_response(command.request_id, Err(refusal)).into()
+                lookup::partitions_response(command.request_id, Err(error)).into()
             }
-            Self::Lookup(command) => lookup::lookup_response(command.request_id, Err(refusal), false).into(),
-            Self::ScalableTopicLookup(command) => layouts::refused(command.session_id, refusal).into(),
-            Self::ScalableTopicSubscribe(command) => members::refused(command.request_id, refusal).into(),
+            Self::Lookup(command) => lookup::lookup_response(command.request_id, Err(error), false).into(),
+            Self::ScalableTopicLookup(command) => layouts::error_response(command.session_id, error).into(),
+            Self::ScalableTopicSubscribe(command) => {
+                members::error_response(command.request_id, error).into()
+            }
             Self::WatchScalableTopics(command) => {
-                scalable_watchers::refused(command.watch_id, refusal).into()
+                scalable_watchers::error_response(command.watch_id, error).into()
             }
             Self::GetSchema(command) => api::CommandGetSchemaResponse {
                 request_id: command.request_id,

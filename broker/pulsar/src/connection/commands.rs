@@ -3,9 +3,9 @@
 use magnetar_proto::pulsar::{Command, api};
 
 use super::context::Context;
-use crate::messaging::creating::Wanted;
-use crate::messaging::producer::transactions_are_off;
-use crate::wire::refusal::Refusal;
+use crate::messaging::creating::CreateRequest;
+use crate::messaging::producer::transactions_unsupported;
+use crate::wire::error::PulsarError;
 
 /// The way in which the connection's reader handles a command.
 pub(crate) enum Route {
@@ -25,7 +25,7 @@ pub(crate) enum Route {
     /// A request that runs in its own task, concurrently with the reader.
     Request(Request),
     /// A command that this broker does not support. The client receives the error.
-    Refused { request_id: u64, refusal: Refusal },
+    Unsupported { request_id: u64, error: PulsarError },
     /// A command that no client may send. The connection is closed.
     Violation,
 }
@@ -144,32 +144,36 @@ pub(crate) fn route(command: Command) -> Route {
 }
 
 fn no_transactions(request_id: u64) -> Route {
-    Route::Refused { request_id, refusal: transactions_are_off() }
+    Route::Unsupported { request_id, error: transactions_unsupported() }
 }
 
 impl Context {
-    pub(crate) fn on_request(&self, room: super::context::Room, request: Request) {
+    pub(crate) fn on_request(&self, request_permit: super::context::RequestPermit, request: Request) {
         match request {
-            Request::Producer(command) => self.on_wanted(room, Wanted::Producer(command)),
-            Request::CloseProducer(command) => self.on_close_producer(room, command),
-            Request::Subscribe(command) => self.on_wanted(room, Wanted::Consumer(command)),
-            Request::CloseConsumer(command) => self.on_close_consumer(room, command),
-            Request::Unsubscribe(command) => self.on_unsubscribe(room, command),
-            Request::Seek(command) => self.on_seek(room, command),
-            Request::GetLastMessageId(command) => self.on_get_last_message_id(room, command),
-            Request::ConsumerStats(command) => self.on_consumer_stats(room, command),
-            Request::PartitionMetadata(command) => self.on_partition_metadata(room, *command),
-            Request::Lookup(command) => self.on_lookup(room, *command),
-            Request::GetTopicsOfNamespace(command) => self.on_get_topics_of_namespace(room, command),
-            Request::GetSchema(command) => self.on_get_schema(room, command),
-            Request::GetOrCreateSchema(command) => self.on_get_or_create_schema(room, *command),
-            Request::WatchTopicList(command) => self.on_watch_topic_list(room, command),
+            Request::Producer(command) => self.on_create(request_permit, CreateRequest::Producer(command)),
+            Request::CloseProducer(command) => self.on_close_producer(request_permit, command),
+            Request::Subscribe(command) => self.on_create(request_permit, CreateRequest::Consumer(command)),
+            Request::CloseConsumer(command) => self.on_close_consumer(request_permit, command),
+            Request::Unsubscribe(command) => self.on_unsubscribe(request_permit, command),
+            Request::Seek(command) => self.on_seek(request_permit, command),
+            Request::GetLastMessageId(command) => self.on_get_last_message_id(request_permit, command),
+            Request::ConsumerStats(command) => self.on_consumer_stats(request_permit, command),
+            Request::PartitionMetadata(command) => self.on_partition_metadata(request_permit, *command),
+            Request::Lookup(command) => self.on_lookup(request_permit, *command),
+            Request::GetTopicsOfNamespace(command) => {
+                self.on_get_topics_of_namespace(request_permit, command)
+            }
+            Request::GetSchema(command) => self.on_get_schema(request_permit, command),
+            Request::GetOrCreateSchema(command) => self.on_get_or_create_schema(request_permit, *command),
+            Request::WatchTopicList(command) => self.on_watch_topic_list(request_permit, command),
             Request::WatchTopicListClose(command) => self.on_watch_topic_list_close(&command),
-            Request::ScalableTopicLookup(command) => self.on_scalable_topic_lookup(room, command),
+            Request::ScalableTopicLookup(command) => self.on_scalable_topic_lookup(request_permit, command),
             Request::ScalableTopicClose(command) => self.layouts.stop(command.session_id),
-            Request::ScalableTopicSubscribe(command) => self.on_scalable_topic_subscribe(room, *command),
+            Request::ScalableTopicSubscribe(command) => {
+                self.on_scalable_topic_subscribe(request_permit, *command)
+            }
             Request::ScalableTopicUnsubscribe(command) => self.on_scalable_topic_unsubscribe(&command),
-            Request::WatchScalableTopics(command) => self.on_watch_scalable_topics(room, command),
+            Request::WatchScalableTopics(command) => self.on_watch_scalable_topics(request_permit, command),
             Request::WatchScalableTopicsClose(command) => self.scalable_watchers.stop(command.watch_id),
         }
     }

@@ -16,7 +16,7 @@ use crate::messaging::sessions::Sessions;
 use crate::outbound::Outbound;
 use crate::scalable::layouts::LAYOUTS_MAX;
 use crate::scalable::members::MEMBERSHIPS_MAX;
-use crate::wire::refusal::Refusal;
+use crate::wire::error::PulsarError;
 
 /// Maximum number of concurrent requests per connection. At this limit the broker stops reading, so a client
 /// that recreates thousands of producers after a restart is served in order instead of being rejected.
@@ -41,7 +41,7 @@ pub(crate) struct Context {
 }
 
 /// The concurrency slot and the memory that a request holds until it completes.
-pub(crate) struct Room {
+pub(crate) struct RequestPermit {
     _slot: OwnedSemaphorePermit,
     _memory: Received,
 }
@@ -67,9 +67,9 @@ impl Context {
     }
 
     /// Waits until the connection may start another request, and returns the permit for it.
-    pub(crate) async fn room(requests: Arc<Semaphore>, memory: Received) -> Room {
+    pub(crate) async fn acquire_request_permit(requests: Arc<Semaphore>, memory: Received) -> RequestPermit {
         let slot = requests.acquire_owned().await.expect("the semaphore is never closed");
-        Room { _slot: slot, _memory: memory }
+        RequestPermit { _slot: slot, _memory: memory }
     }
 
     pub(crate) fn requests(&self) -> Arc<Semaphore> {
@@ -77,10 +77,14 @@ impl Context {
     }
 
     /// Runs a request in its own task, and releases the permit when the request completes.
-    pub(crate) fn spawn(&self, room: Room, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(
+        &self,
+        request_permit: RequestPermit,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
         tokio::spawn(async move {
             work.await;
-            drop(room);
+            drop(request_permit);
         });
     }
 
@@ -92,15 +96,15 @@ impl Context {
         self.send(api::CommandSuccess { request_id, schema: None });
     }
 
-    pub(crate) fn refuse(&self, request_id: u64, refusal: Refusal) {
-        self.send(refusal.answer(request_id));
+    pub(crate) fn send_error(&self, request_id: u64, error: PulsarError) {
+        self.send(error.into_command(request_id));
     }
 
     /// Sends SUCCESS or ERROR for a request, depending on `result`.
-    pub(crate) fn answer(&self, request_id: u64, result: Result<(), Refusal>) {
+    pub(crate) fn send_result(&self, request_id: u64, result: Result<(), PulsarError>) {
         match result {
             Ok(()) => self.succeed(request_id),
-            Err(refusal) => self.refuse(request_id, refusal),
+            Err(error) => self.send_error(request_id, error),
         }
     }
 

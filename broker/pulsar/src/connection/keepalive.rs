@@ -23,7 +23,7 @@ impl KeepAlive {
     }
 
     /// Records that bytes were received, or that the broker had paused reading and so could not receive any.
-    pub(crate) fn on_life(&mut self) {
+    pub(crate) fn on_activity(&mut self) {
         self.waiting = false;
     }
 
@@ -53,7 +53,7 @@ mod tests {
         let mut keepalive = KeepAlive::default();
         keepalive.on_connected();
         assert_eq!(keepalive.on_tick(), Tick::Ping);
-        keepalive.on_life();
+        keepalive.on_activity();
         assert_eq!(keepalive.on_tick(), Tick::Ping);
         assert!(matches!(keepalive.on_tick(), Tick::Close(_)));
     }

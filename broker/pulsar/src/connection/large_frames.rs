@@ -6,7 +6,7 @@ use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::frame::Decoder;
 
 use super::context::Context;
-use crate::messaging::sessions::{Found, Kind};
+use crate::messaging::sessions::{Kind, SessionState};
 
 /// Size of each of the two length fields at the start of a frame.
 const LENGTH_BYTES: usize = 4;
@@ -28,7 +28,7 @@ pub(super) fn incomplete(buffer: &[u8], frame_bytes_max: usize) -> Option<usize>
 pub(super) fn payer(context: &Context, buffer: &[u8]) -> Payer {
     match producer_id(buffer).map(|id| context.sessions.find(Kind::Producer, id)) {
         // A topic name starts with `domain://tenant/`.
-        Some(Found::Ready(topic)) => {
+        Some(SessionState::Ready(topic)) => {
             Payer::of_message(topic.name().split('/').nth(2).unwrap_or_default(), topic.is_limited())
         }
         _ => Payer::new(None, &context.caller),

@@ -15,14 +15,14 @@ use crate::outbound::{Outbound, State};
 ///
 /// Bytes other than a PONG do not end the wait early, because they may be the last bytes before the end of
 /// the stream.
-pub(crate) async fn is_gone(holder: &Outbound, clock: &SharedClock, patience: Duration) -> bool {
+pub(crate) async fn is_gone(holder: &Outbound, clock: &SharedClock, timeout: Duration) -> bool {
     let (pongs, received) = (holder.pongs_so_far(), holder.received_so_far());
     holder.send(api::CommandPing {}.into());
     tokio::select! {
         biased;
         () = holder.reached(State::Closing) => true,
         () = holder.pong_since(pongs) => false,
-        () = clock.sleep(patience) => {
+        () = clock.sleep(timeout) => {
             if holder.received_so_far() != received || holder.is_paused() {
                 return false;
             }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
     use crate::outbound::ConnectionId;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     #[tokio::test]
     async fn a_silent_holder_is_disconnected_and_a_living_one_is_not() {
@@ -64,19 +64,19 @@ mod tests {
             }
         };
         let answers = after(|holder, _| holder.note_pong());
-        assert!(!tokio::join!(is_gone(&holder, &shared, PATIENCE), answers).0);
+        assert!(!tokio::join!(is_gone(&holder, &shared, TIMEOUT), answers).0);
         let sends = after(|holder, clock| {
             holder.note_received();
-            clock.advance(PATIENCE);
+            clock.advance(TIMEOUT);
         });
-        assert!(!tokio::join!(is_gone(&holder, &shared, PATIENCE), sends).0);
+        assert!(!tokio::join!(is_gone(&holder, &shared, TIMEOUT), sends).0);
         holder.set_paused(true);
-        let is_not_heard = after(|_, clock| clock.advance(PATIENCE));
-        assert!(!tokio::join!(is_gone(&holder, &shared, PATIENCE), is_not_heard).0);
+        let times_out_while_paused = after(|_, clock| clock.advance(TIMEOUT));
+        assert!(!tokio::join!(is_gone(&holder, &shared, TIMEOUT), times_out_while_paused).0);
         holder.set_paused(false);
         assert!(!holder.is_closed());
-        let is_silent = after(|_, clock| clock.advance(PATIENCE));
-        assert!(tokio::join!(is_gone(&holder, &shared, PATIENCE), is_silent).0);
+        let is_silent = after(|_, clock| clock.advance(TIMEOUT));
+        assert!(tokio::join!(is_gone(&holder, &shared, TIMEOUT), is_silent).0);
         assert!(holder.is_closed());
     }
 
@@ -93,7 +93,7 @@ mod tests {
             tokio::task::yield_now().await;
             holder.close();
         };
-        assert!(tokio::join!(is_gone(&holder, &shared, PATIENCE), ends).0);
-        assert!(is_gone(&holder, &shared, PATIENCE).await);
+        assert!(tokio::join!(is_gone(&holder, &shared, TIMEOUT), ends).0);
+        assert!(is_gone(&holder, &shared, TIMEOUT).await);
     }
 }

@@ -35,16 +35,16 @@ use crate::auth::guard::Guard;
 use crate::connection::commands::{Route, route};
 use crate::connection::context::Context;
 use crate::connection::keepalive::{KeepAlive, Tick};
-use crate::messaging::producer::Send;
+use crate::messaging::producer::SendAction;
 use crate::outbound::slow_clients::SlowClients;
 use crate::outbound::writer::write_frames;
 
 /// Interval between PINGs while reading is paused. It is well below the 30 s after which clients close a
 /// silent connection.
-const PAUSE_PING: Duration = Duration::from_secs(10);
+const PAUSED_PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout for writing the last frames (an ERROR, CLOSE_*) before the connection is aborted.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a CONNECT frame from an unauthenticated client. Fits the longest token, and fits in the
 /// first read buffer.
@@ -54,16 +54,16 @@ const NO_REQUEST: u64 = u64::MAX;
 
 /// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum CloseReason {
     /// The client closed the connection, or the network failed. This is not logged as a warning.
     #[error("{0}")]
-    Gone(String),
+    Disconnected(String),
     /// The broker closed the connection, and has already logged the reason.
     #[error("closed by the broker")]
     Closed,
     /// The client timed out and is considered dead.
     #[error("{0}")]
-    Silent(&'static str),
+    TimedOut(&'static str),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("{0}")]
@@ -72,15 +72,15 @@ enum End {
     Rejected(Rejected),
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
-        End::Gone(error.to_string())
+        CloseReason::Disconnected(error.to_string())
     }
 }
 
-impl From<Evicted> for End {
+impl From<Evicted> for CloseReason {
     fn from(_: Evicted) -> Self {
-        End::Closed
+        CloseReason::Closed
     }
 }
 
@@ -93,8 +93,8 @@ impl service::Connection for Outbound {
         (**self).abort();
     }
 
-    fn is_gone<'a>(&'a self, clock: &'a SharedClock, patience: Duration) -> BoxFuture<'a, bool> {
-        Box::pin(liveness::is_gone(self, clock, patience))
+    fn is_gone<'a>(&'a self, clock: &'a SharedClock, timeout: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(liveness::is_gone(self, clock, timeout))
     }
 }
 
@@ -135,7 +135,7 @@ pub(crate) async fn serve(
         topic.connection_closed(connection);
     }
     outbound.close();
-    if tokio::time::timeout(FLUSH_PATIENCE, outbound.reached(State::Aborted)).await.is_err() {
+    if tokio::time::timeout(FLUSH_TIMEOUT, outbound.reached(State::Aborted)).await.is_err() {
         outbound.abort();
     }
     // The result is ignored: a failed write also ends the reader, and no input can make the writer task
@@ -144,14 +144,18 @@ pub(crate) async fn serve(
     drop(registered);
 }
 
-fn log_end(outbound: &Outbound, end: &End) {
+fn log_end(outbound: &Outbound, end: &CloseReason) {
     let (peer, client) = (&outbound.client().address, &outbound.client().version);
     match end {
-        End::Gone(reason) => tracing::debug!(peer, client, reason, "connection ended"),
-        End::Closed => tracing::debug!(peer, client, "connection closed by the broker"),
-        End::Silent(reason) => tracing::info!(peer, client, reason, "the client timed out; closing the connection"),
-        End::Rejected(reason) => tracing::info!(peer, %reason, "rejected a connection because authentication failed"),
-        End::Frame(_) | End::Violation(_) => {
+        CloseReason::Disconnected(reason) => tracing::debug!(peer, client, reason, "connection ended"),
+        CloseReason::Closed => tracing::debug!(peer, client, "connection closed by the broker"),
+        CloseReason::TimedOut(reason) => {
+            tracing::info!(peer, client, reason, "the client timed out; closing the connection")
+        }
+        CloseReason::Rejected(reason) => {
+            tracing::info!(peer, %reason, "rejected a connection because authentication failed")
+        }
+        CloseReason::Frame(_) | CloseReason::Violation(_) => {
             tracing::warn!(peer, client, reason = %end, "closing a connection because the client violated the protocol");
         }
     }
@@ -168,14 +172,14 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(&mut self, deadline: Duration) -> End {
+    async fn run(&mut self, deadline: Duration) -> CloseReason {
         match self.read_loop(deadline).await {
             Ok(never) => match never {},
             Err(end) => end,
         }
     }
 
-    async fn read_loop(&mut self, deadline: Duration) -> Result<std::convert::Infallible, End> {
+    async fn read_loop(&mut self, deadline: Duration) -> Result<std::convert::Infallible, CloseReason> {
         let outbound = self.context.outbound.clone();
         let clock = Arc::clone(&self.context.service.clock);
         let interval = self.context.service.config.keep_alive;
@@ -190,10 +194,10 @@ impl Reader {
         if self.context.service.access.is_on() {
             tokio::select! {
                 biased;
-                () = &mut closed => return Err(End::Closed),
+                () = &mut closed => return Err(CloseReason::Closed),
                 admitted = Box::pin(self.admit(&mut buffer)) => admitted?,
                 () = clock.sleep(deadline.saturating_sub(clock.now())) => {
-                    return Err(End::Silent("the client did not authenticate before the timeout"));
+                    return Err(CloseReason::TimedOut("the client did not authenticate before the timeout"));
                 }
             }
         }
@@ -214,19 +218,19 @@ impl Reader {
             }
             tokio::select! {
                 biased;
-                () = &mut closed => return Err(End::Closed),
+                () = &mut closed => return Err(CloseReason::Closed),
                 read = self.reader.read_buf(&mut buffer) => {
                     if read? == 0 {
                         return Err(at_end_of_stream(&buffer));
                     }
-                    self.keepalive.on_life();
+                    self.keepalive.on_activity();
                     outbound.note_received();
                 }
                 () = &mut tick => {
                     tick = clock.sleep(interval);
                     match self.keepalive.on_tick() {
                         Tick::Ping => outbound.send(api::CommandPing {}.into()),
-                        Tick::Close(reason) => return Err(End::Silent(reason)),
+                        Tick::Close(reason) => return Err(CloseReason::TimedOut(reason)),
                     }
                 }
             }
@@ -234,19 +238,19 @@ impl Reader {
     }
 
     /// Authenticates a new connection. Its first frame must be a small CONNECT with valid credentials.
-    async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), End> {
+    async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), CloseReason> {
         let frame = self.small_frame(buffer).await?;
         let outcome = self.on_frame(frame, Received::default()).await;
-        if let Err(End::Rejected(rejected)) = &outcome
-            && self.refuses_first_request(rejected)
+        if let Err(CloseReason::Rejected(rejected)) = &outcome
+            && self.defers_login_error(rejected)
             && let Ok(frame) = self.small_frame(buffer).await
             && let Route::Request(request) = route(frame.command)
-            && let Some(answer) = request.refused(rejected.clone().into())
+            && let Some(response) = request.error_response(rejected.clone().into())
         {
-            self.context.send(answer);
+            self.context.send(response);
             // Without this delay, the Go client would notice the closed connection before it reads the
             // response.
-            self.context.service.clock.sleep(FLUSH_PATIENCE).await;
+            self.context.service.clock.sleep(FLUSH_TIMEOUT).await;
         }
         outcome
     }
@@ -254,13 +258,13 @@ impl Reader {
     /// Returns whether a failed login is reported in the response to the first request instead of CONNECT.
     /// Some clients discard the reason of a rejected CONNECT, so they receive CONNECTED, but none of their
     /// requests is served.
-    fn refuses_first_request(&self, rejected: &Rejected) -> bool {
+    fn defers_login_error(&self, rejected: &Rejected) -> bool {
         self.context.service.access.is_on()
             && self.context.outbound.client().ignores_refused_connect()
             && !matches!(rejected, Rejected::Unavailable(_))
     }
 
-    async fn small_frame(&mut self, buffer: &mut BytesMut) -> Result<Frame, End> {
+    async fn small_frame(&mut self, buffer: &mut BytesMut) -> Result<Frame, CloseReason> {
         loop {
             if let Some(frame) = Decoder::new(CONNECT_BYTES_MAX).decode(buffer)? {
                 return Ok(frame);
@@ -271,17 +275,18 @@ impl Reader {
         }
     }
 
-    async fn on_frame(&mut self, frame: Frame, memory: Received) -> Result<(), End> {
+    async fn on_frame(&mut self, frame: Frame, memory: Received) -> Result<(), CloseReason> {
         let Frame { command, payload } = frame;
         let route = route(command);
         if !self.connected && !matches!(route, Route::Handshake(_)) {
-            return Err(End::Violation("the client sent a command before CONNECT".to_owned()));
+            return Err(CloseReason::Violation("the client sent a command before CONNECT".to_owned()));
         }
         match route {
             Route::Handshake(connect) => Box::pin(self.on_connect(&connect)).await,
-            Route::Renewal(answer) => {
-                let unasked = || End::Violation("the client sent AUTH_RESPONSE without a challenge".to_owned());
-                self.guard.as_ref().ok_or_else(unasked)?.on_renewal(answer.response.unwrap_or_default());
+            Route::Renewal(response) => {
+                let unasked =
+                    || CloseReason::Violation("the client sent AUTH_RESPONSE without a challenge".to_owned());
+                self.guard.as_ref().ok_or_else(unasked)?.on_renewal(response.response.unwrap_or_default());
                 Ok(())
             }
             Route::Ping => {
@@ -298,24 +303,27 @@ impl Reader {
                 None => Ok(()),
             },
             Route::Request(request) => {
-                let room = self.pause(Context::room(self.context.requests(), memory)).await?;
+                let request_permit =
+                    self.pause(Context::acquire_request_permit(self.context.requests(), memory)).await?;
                 match &self.guard {
-                    Some(guard) => guard.on_request(room, request),
-                    None => self.context.on_request(room, request),
+                    Some(guard) => guard.on_request(request_permit, request),
+                    None => self.context.on_request(request_permit, request),
                 }
                 Ok(())
             }
-            Route::Refused { request_id, refusal } => {
-                self.context.refuse(request_id, refusal);
+            Route::Unsupported { request_id, error } => {
+                self.context.send_error(request_id, error);
                 Ok(())
             }
-            Route::Violation => Err(End::Violation("the client sent a command that only a broker may send".to_owned())),
+            Route::Violation => Err(CloseReason::Violation(
+                "the client sent a command that only a broker may send".to_owned(),
+            )),
         }
     }
 
-    async fn on_connect(&mut self, connect: &api::CommandConnect) -> Result<(), End> {
+    async fn on_connect(&mut self, connect: &api::CommandConnect) -> Result<(), CloseReason> {
         if self.connected {
-            return Err(End::Violation("the client sent a second CONNECT".to_owned()));
+            return Err(CloseReason::Violation("the client sent a second CONNECT".to_owned()));
         }
         let service = &self.context.service;
         let outbound = &self.context.outbound;
@@ -326,20 +334,20 @@ impl Reader {
             protocol = client.protocol,
             "connected"
         );
-        let answer = handshake::connected(&client, service.config.max_message_bytes);
+        let response = handshake::connected(&client, service.config.max_message_bytes);
         outbound.set_client(client);
         let session =
             Session::login(service, handshake::login(connect), &self.link).await.map_err(|rejected| {
-                if self.refuses_first_request(&rejected) {
-                    self.context.send(answer.clone());
+                if self.defers_login_error(&rejected) {
+                    self.context.send(response.clone());
                 } else {
-                    self.context.refuse(NO_REQUEST, rejected.clone().into());
+                    self.context.send_error(NO_REQUEST, rejected.clone().into());
                 }
-                End::Rejected(rejected)
+                CloseReason::Rejected(rejected)
             })?;
         self.context.caller = Arc::new(session.caller().clone());
 
-        self.context.send(answer);
+        self.context.send(response);
         if service.access.is_on() {
             self.guard = Some(Guard::start(self.context.clone(), session));
         }
@@ -353,11 +361,12 @@ impl Reader {
         send: api::CommandSend,
         message: Option<Bytes>,
         memory: Received,
-    ) -> Result<(), End> {
-        let message = message.ok_or_else(|| End::Violation("the client sent SEND without a message".to_owned()))?;
-        let topic = match self.context.check_send(&send, &message).map_err(End::Violation)? {
-            Send::To(topic) => topic,
-            Send::Done => return Ok(()),
+    ) -> Result<(), CloseReason> {
+        let message = message
+            .ok_or_else(|| CloseReason::Violation("the client sent SEND without a message".to_owned()))?;
+        let topic = match self.context.check_send(&send, &message).map_err(CloseReason::Violation)? {
+            SendAction::To(topic) => topic,
+            SendAction::Done => return Ok(()),
         };
         let budget = self.context.service.budget_for(&topic);
         let bytes = message.len() + PUBLISH_COST_BYTES;
@@ -373,7 +382,7 @@ impl Reader {
 
     /// Stops reading until `wait` completes, without a timeout. Returns an error if the broker closes the
     /// connection meanwhile.
-    async fn pause<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, End> {
+    async fn pause<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, CloseReason> {
         let outbound = &self.context.outbound;
         tokio::pin!(wait);
         tokio::select! {
@@ -387,21 +396,24 @@ impl Reader {
                 biased;
                 done = &mut wait => {
                     // The client may have sent data during the pause, so the keep-alive timeout restarts.
-                    self.keepalive.on_life();
+                    self.keepalive.on_activity();
                     outbound.set_paused(false);
                     return Ok(done);
                 }
-                () = outbound.reached(State::Closing) => return Err(End::Closed),
-                () = self.context.service.clock.sleep(PAUSE_PING) => outbound.send(api::CommandPing {}.into()),
+                () = outbound.reached(State::Closing) => return Err(CloseReason::Closed),
+                () = self.context.service.clock.sleep(PAUSED_PING_INTERVAL) => outbound.send(api::CommandPing {}.into()),
             }
         }
     }
 }
 
-fn at_end_of_stream(unread: &BytesMut) -> End {
+fn at_end_of_stream(unread: &BytesMut) -> CloseReason {
     if unread.is_empty() {
-        End::Gone("the client closed the connection".to_owned())
+        CloseReason::Disconnected("the client closed the connection".to_owned())
     } else {
-        End::Gone(format!("the client closed the connection after {} bytes of an incomplete frame", unread.len()))
+        CloseReason::Disconnected(format!(
+            "the client closed the connection after {} bytes of an incomplete frame",
+            unread.len()
+        ))
     }
 }

@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn reusing_an_id_stops_the_previous_request() {
         let requests = OpenRequests::new(1);
-        let first = requests.begin(1).expect("room");
+        let first = requests.begin(1).expect("the limit is not reached");
         let second = requests.begin(1).expect("the same id");
         assert!(first.is_given() && !second.is_given());
         requests.done(1, &first);
@@ -90,9 +90,9 @@ mod tests {
     #[test]
     fn all_requests_stop_when_the_connection_ends() {
         let requests = OpenRequests::new(9);
-        let before = requests.begin(1).expect("room");
+        let before = requests.begin(1).expect("the limit is not reached");
         requests.end();
         assert!(before.is_given());
-        assert!(requests.begin(2).expect("room").is_given());
+        assert!(requests.begin(2).expect("the limit is not reached").is_given());
     }
 }

@@ -6,29 +6,33 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
 
-use crate::connection::context::{Context, Room};
+use crate::connection::context::{Context, RequestPermit};
 use crate::outbound::frames::encoded;
-use crate::wire::errors::for_lookup;
-use crate::wire::refusal::Refusal;
+use crate::wire::codes::for_lookup;
+use crate::wire::error::PulsarError;
 
 impl Context {
-    pub(crate) fn on_partition_metadata(&self, room: Room, command: api::CommandPartitionedTopicMetadata) {
+    pub(crate) fn on_partition_metadata(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandPartitionedTopicMetadata,
+    ) {
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             let outcome = context.partitions(&command).await;
             context.send(partitions_response(command.request_id, outcome));
         });
     }
 
-    async fn partitions(&self, command: &api::CommandPartitionedTopicMetadata) -> Result<u32, Refusal> {
+    async fn partitions(&self, command: &api::CommandPartitionedTopicMetadata) -> Result<u32, PulsarError> {
         let topic: TopicName = command.topic.parse()?;
         let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
         Ok(self.service.topics.partitions_for_use(&topic, command.metadata_auto_creation_enabled()).await?)
     }
 
-    pub(crate) fn on_lookup(&self, room: Room, command: api::CommandLookupTopic) {
+    pub(crate) fn on_lookup(&self, request_permit: RequestPermit, command: api::CommandLookupTopic) {
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             let outcome = context.locate(&command).await;
             // `proxy_through_service_url` can reach only this broker, so it is set only for a single broker
             // that advertises a loopback address.
@@ -38,7 +42,7 @@ impl Context {
         });
     }
 
-    async fn locate(&self, command: &api::CommandLookupTopic) -> Result<Located, Refusal> {
+    async fn locate(&self, command: &api::CommandLookupTopic) -> Result<Located, PulsarError> {
         let topic: TopicName = command.topic.parse()?;
         let listener = command.advertised_listener_name.as_deref();
         let asked = Asked { authoritative: command.authoritative(), listener };
@@ -46,23 +50,27 @@ impl Context {
         Ok(self.service.locate(&topic, asked).await?)
     }
 
-    pub(crate) fn on_get_topics_of_namespace(&self, room: Room, command: api::CommandGetTopicsOfNamespace) {
+    pub(crate) fn on_get_topics_of_namespace(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandGetTopicsOfNamespace,
+    ) {
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             match context.list_topics(&command).await {
                 Ok(frame) => context.outbound.send_encoded(frame),
-                Err(refusal) => context.refuse(command.request_id, refusal),
+                Err(error) => context.send_error(command.request_id, error),
             }
         });
     }
 
     /// Lists a namespace's topics, and returns the response as an encoded frame.
-    async fn list_topics(&self, command: &api::CommandGetTopicsOfNamespace) -> Result<Bytes, Refusal> {
+    async fn list_topics(&self, command: &api::CommandGetTopicsOfNamespace) -> Result<Bytes, PulsarError> {
         let namespace: NamespaceName = command.namespace.parse()?;
         let mut non_persistent = Vec::new();
         if command.mode() != Mode::Persistent {
             let listed = self.service.non_persistent_topics(&namespace).await;
-            non_persistent = listed.map_err(|error| Refusal::not_ready(error.to_string()))?;
+            non_persistent = listed.map_err(|error| PulsarError::not_ready(error.to_string()))?;
         }
         if command.mode() == Mode::NonPersistent {
             return Ok(topics_frame(command, non_persistent.iter()).into());
@@ -94,15 +102,14 @@ fn topics_frame<'a>(
     encoded(response)
 }
 
-fn too_many() -> Refusal {
-    let text =
-        "too many concurrent lookups on this broker (see maxConcurrentLookupRequest); retry later";
-    Refusal::new(api::ServerError::TooManyRequests, text)
+fn too_many() -> PulsarError {
+    let text = "too many concurrent lookups on this broker (see maxConcurrentLookupRequest); retry later";
+    PulsarError::new(api::ServerError::TooManyRequests, text)
 }
 
 pub(crate) fn partitions_response(
     request_id: u64,
-    outcome: Result<u32, Refusal>,
+    outcome: Result<u32, PulsarError>,
 ) -> api::CommandPartitionedTopicMetadataResponse {
     use api::command_partitioned_topic_metadata_response::LookupType;
     let mut response = api::CommandPartitionedTopicMetadataResponse { request_id, ..Default::default() };
@@ -111,10 +118,10 @@ pub(crate) fn partitions_response(
             response.partitions = Some(partitions);
             response.response = Some(LookupType::Success as i32);
         }
-        Err(refusal) => {
+        Err(error) => {
             response.response = Some(LookupType::Failed as i32);
-            response.error = Some(for_lookup(refusal.code) as i32);
-            response.message = Some(refusal.message);
+            response.error = Some(for_lookup(error.code) as i32);
+            response.message = Some(error.message);
         }
     }
     response
@@ -124,7 +131,7 @@ pub(crate) fn partitions_response(
 /// `Failed`.
 pub(crate) fn lookup_response(
     request_id: u64,
-    outcome: Result<Located, Refusal>,
+    outcome: Result<Located, PulsarError>,
     through_proxy: bool,
 ) -> api::CommandLookupTopicResponse {
     use api::command_lookup_topic_response::LookupType;
@@ -143,10 +150,10 @@ pub(crate) fn lookup_response(
             response.authoritative = Some(true);
             response.proxy_through_service_url = Some(through_proxy);
         }
-        Err(refusal) => {
+        Err(error) => {
             response.response = Some(LookupType::Failed as i32);
-            response.error = Some(for_lookup(refusal.code) as i32);
-            response.message = Some(refusal.message);
+            response.error = Some(for_lookup(error.code) as i32);
+            response.message = Some(error.message);
         }
     }
     response

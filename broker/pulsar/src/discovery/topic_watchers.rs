@@ -5,27 +5,33 @@ use magnetar_broker_core::namespace::{TopicFeed, TopicWatch, topic_list};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 
-use crate::connection::context::{Context, Room};
+use crate::connection::context::{Context, RequestPermit};
 use crate::outbound::frames::encoded;
-use crate::wire::refusal::Refusal;
+use crate::wire::error::PulsarError;
 
 /// Maximum number of watchers per connection. A client has one per pattern subscription, and a compiled
 /// pattern may take a megabyte.
 pub(crate) const WATCHERS_MAX: usize = 100;
 
 impl Context {
-    pub(crate) fn on_watch_topic_list(&self, room: Room, command: api::CommandWatchTopicList) {
+    pub(crate) fn on_watch_topic_list(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandWatchTopicList,
+    ) {
         let Some(stop) = self.watchers.begin(command.watcher_id) else {
             let advice = "close some of them, or list the topics instead";
-            let message = format!("this connection has reached its limit of {WATCHERS_MAX} topic list watchers; {advice}");
-            return self.refuse(command.request_id, Refusal::not_allowed(message));
+            let message = format!(
+                "this connection has reached its limit of {WATCHERS_MAX} topic list watchers; {advice}"
+            );
+            return self.send_error(command.request_id, PulsarError::not_allowed(message));
         };
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             tokio::select! {
                 biased;
                 () = stop.given() => {
-                    context.refuse(command.request_id, Refusal::not_ready("the topic list watcher was closed, or replaced by a request with the same id"));
+                    context.send_error(command.request_id, PulsarError::not_ready("the topic list watcher was closed, or replaced by a request with the same id"));
                 }
                 started = context.start_watching(&command) => match started {
                     Ok((watch, feed)) => drop(tokio::spawn(async move {
@@ -35,9 +41,9 @@ impl Context {
                             () = context.send_topic_updates(command.watcher_id, watch, feed) => {}
                         }
                     })),
-                    Err(refusal) => {
+                    Err(error) => {
                         context.watchers.done(command.watcher_id, &stop);
-                        context.refuse(command.request_id, refusal);
+                        context.send_error(command.request_id, error);
                     }
                 },
             }
@@ -48,10 +54,12 @@ impl Context {
     async fn start_watching(
         &self,
         command: &api::CommandWatchTopicList,
-    ) -> Result<(TopicWatch, TopicFeed), Refusal> {
+    ) -> Result<(TopicWatch, TopicFeed), PulsarError> {
         let namespace: NamespaceName = command.namespace.parse()?;
         let pattern = topic_list::compile(&command.topics_pattern).ok_or_else(|| {
-            Refusal::not_allowed("the topic pattern is too long or uses unsupported syntax; list the topics instead")
+            PulsarError::not_allowed(
+                "the topic pattern is too long or uses unsupported syntax; list the topics instead",
+            )
         })?;
         let mut feed = self.service.feeds.follow(&namespace).await?;
         let watch = TopicWatch::new(pattern, &feed.topics());

@@ -11,9 +11,9 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
-use super::sessions::{Found, Kind, Pending};
-use crate::connection::context::{Context, Room, properties};
-use crate::wire::refusal::Refusal;
+use super::sessions::{Kind, PendingId, SessionState};
+use crate::connection::context::{Context, RequestPermit, properties};
+use crate::wire::error::PulsarError;
 use crate::wire::values::{acks, position, start};
 
 impl Context {
@@ -23,15 +23,15 @@ impl Context {
 
     /// Adds a consumer to its topic. Sets `entered` as soon as the topic may have registered the consumer, so
     /// that the caller can undo a cancelled request.
-    pub(crate) async fn enter_consumer(
+    pub(crate) async fn attach_consumer(
         &self,
         entered: &mut Option<Handle>,
-        id: &Pending,
+        id: &PendingId,
         command: api::CommandSubscribe,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PulsarError> {
         let name: TopicName = command.topic.parse()?;
         if command.subscription.is_empty() {
-            return Err(Refusal::new(
+            return Err(PulsarError::new(
                 ServerError::MetadataError,
                 "the subscription name must not be empty",
             ));
@@ -62,7 +62,7 @@ impl Context {
 
     /// Returns the callback that sends SUCCESS once the topic accepts the consumer, unless the client has
     /// closed the consumer meanwhile.
-    fn welcome_consumer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<()> {
+    fn welcome_consumer(&self, request_id: u64, id: PendingId, topic: Handle) -> Welcome<()> {
         let context = self.clone();
         Welcome::new(move |()| {
             if context.sessions.created(&id, topic, context.permit.clone()) {
@@ -77,7 +77,7 @@ impl Context {
         &self,
         topic: &TopicName,
         schema: Option<&api::Schema>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PulsarError> {
         use api::schema::Type;
         let Some(schema) = schema.filter(|schema| !matches!(schema.r#type(), Type::None | Type::AutoConsume))
         else {
@@ -114,12 +114,16 @@ impl Context {
         }
     }
 
-    pub(crate) fn on_close_consumer(&self, room: Room, command: api::CommandCloseConsumer) {
+    pub(crate) fn on_close_consumer(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandCloseConsumer,
+    ) {
         let Some((mut turn, topic)) = self.sessions.begin_close(Kind::Consumer, command.consumer_id) else {
             return self.succeed(command.request_id);
         };
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             turn.wait().await;
             if let Some(topic) = topic {
                 // This fails only if the topic has closed, which also removes the consumer.
@@ -138,15 +142,15 @@ impl Context {
     }
 
     pub(crate) fn on_ack(&self, command: api::CommandAck) -> Option<Handle> {
-        let refusal = if command.txnid_most_bits.is_some() && command.txnid_least_bits.is_some() {
-            super::producer::transactions_are_off()
+        let error = if command.txnid_most_bits.is_some() && command.txnid_least_bits.is_some() {
+            super::producer::transactions_unsupported()
         } else if let Some(topic) = self.consumed_topic(command.consumer_id) {
             let (key, client) = (self.consumer_key(command.consumer_id), || self.outbound.client_of_topics());
             let waiter = command.request_id.map(|id| AckWaiter::new(client(), command.consumer_id, id));
             topic.ack(key, acks(&command), waiter);
             return Some(topic);
         } else {
-            Refusal::new(ServerError::ConsumerNotFound, "consumer not found; it may have been closed")
+            PulsarError::new(ServerError::ConsumerNotFound, "consumer not found; it may have been closed")
         };
         // Clients detect an error by the message as well as by the code, so both are set.
         if command.request_id.is_some() {
@@ -154,8 +158,8 @@ impl Context {
                 consumer_id: command.consumer_id,
                 txnid_least_bits: command.txnid_least_bits,
                 txnid_most_bits: command.txnid_most_bits,
-                error: Some(refusal.code as i32),
-                message: Some(refusal.message),
+                error: Some(error.code as i32),
+                message: Some(error.message),
                 request_id: command.request_id,
             });
         }
@@ -179,8 +183,8 @@ impl Context {
 
     fn consumed_topic(&self, consumer_id: u64) -> Option<Handle> {
         match self.sessions.find(Kind::Consumer, consumer_id) {
-            Found::Ready(topic) => Some(topic),
-            Found::Creating | Found::Closed | Found::Unknown => None,
+            SessionState::Ready(topic) => Some(topic),
+            SessionState::Creating | SessionState::Closed | SessionState::Unknown => None,
         }
     }
 }

@@ -9,19 +9,19 @@ use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::api::{self, ServerError};
 
 use super::sessions::Kind;
-use crate::connection::context::{Context, Room};
-use crate::wire::refusal::Refusal;
+use crate::connection::context::{Context, RequestPermit};
+use crate::wire::error::PulsarError;
 use crate::wire::values::start;
 
 /// The wire value (-1) of a missing ledger id or entry id.
 const NO_ID: u64 = u64::MAX;
 
 impl Context {
-    pub(crate) fn on_unsubscribe(&self, room: Room, command: api::CommandUnsubscribe) {
+    pub(crate) fn on_unsubscribe(&self, request_permit: RequestPermit, command: api::CommandUnsubscribe) {
         let (id, force) = (command.consumer_id, command.force());
         let context = self.clone();
         self.on_consumer_request(
-            room,
+            request_permit,
             id,
             move |topic, key| async move { topic.unsubscribe(key, force).await.map(|()| topic) },
             move |outcome| {
@@ -38,57 +38,65 @@ impl Context {
                     );
                     context.sessions.forget(Kind::Consumer, id);
                 }
-                context.answer(command.request_id, outcome.map(drop));
+                context.send_result(command.request_id, outcome.map(drop));
             },
         );
     }
 
-    pub(crate) fn on_seek(&self, room: Room, command: api::CommandSeek) {
+    pub(crate) fn on_seek(&self, request_permit: RequestPermit, command: api::CommandSeek) {
         let target = match (&command.message_id, command.message_publish_time) {
             (Some(id), _) => SeekTarget::Id(start(id)),
             (None, Some(unix_ms)) => SeekTarget::published_since(unix_ms),
             (None, None) => {
-                let refusal = Refusal::new(
+                let error = PulsarError::new(
                     ServerError::MetadataError,
                     "SEEK requires a message id or a publish time",
                 );
-                return self.refuse(command.request_id, refusal);
+                return self.send_error(command.request_id, error);
             }
         };
         let context = self.clone();
         self.on_consumer_request(
-            room,
+            request_permit,
             command.consumer_id,
             move |topic, key| async move { topic.seek(key, target).await },
-            move |outcome| context.answer(command.request_id, outcome),
+            move |outcome| context.send_result(command.request_id, outcome),
         );
     }
 
-    pub(crate) fn on_get_last_message_id(&self, room: Room, command: api::CommandGetLastMessageId) {
+    pub(crate) fn on_get_last_message_id(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandGetLastMessageId,
+    ) {
         let context = self.clone();
         self.on_consumer_request(
-            room,
+            request_permit,
             command.consumer_id,
             |topic, key| async move { topic.last_message_id(key).await },
             move |outcome| match outcome {
                 Ok(last) => context.send(last_message_id(command.request_id, &last)),
-                Err(refusal) => context.refuse(command.request_id, refusal),
+                Err(error) => context.send_error(command.request_id, error),
             },
         );
     }
 
-    pub(crate) fn on_consumer_stats(&self, room: Room, command: api::CommandConsumerStats) {
+    pub(crate) fn on_consumer_stats(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandConsumerStats,
+    ) {
         let context = self.clone();
         self.on_consumer_request(
-            room,
+            request_permit,
             command.consumer_id,
             |topic, key| async move { topic.consumer_stats(key).await },
             move |outcome| {
                 let mut response = match outcome {
                     Ok(stats) => consumer_stats(stats),
-                    Err(refusal) => api::CommandConsumerStatsResponse {
-                        error_code: Some(refusal.code as i32),
-                        error_message: Some(refusal.message),
+                    Err(error) => api::CommandConsumerStatsResponse {
+                        error_code: Some(error.code as i32),
+                        error_message: Some(error.message),
                         ..Default::default()
                     },
                 };
@@ -102,21 +110,21 @@ impl Context {
     /// the result to `respond`.
     fn on_consumer_request<T, F>(
         &self,
-        room: Room,
+        request_permit: RequestPermit,
         consumer_id: u64,
         ask: impl FnOnce(Handle, ConsumerKey) -> F + Send + 'static,
-        answer: impl FnOnce(Result<T, Refusal>) + Send + 'static,
+        respond: impl FnOnce(Result<T, PulsarError>) + Send + 'static,
     ) where
         T: Send + 'static,
         F: Future<Output = Result<T, TopicError>> + Send + 'static,
     {
         let Some((mut turn, topic)) = self.sessions.begin_request(Kind::Consumer, consumer_id) else {
-            return answer(Err(Refusal::new(ServerError::MetadataError, "Consumer not found")));
+            return respond(Err(PulsarError::new(ServerError::MetadataError, "Consumer not found")));
         };
         let key = self.consumer_key(consumer_id);
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             turn.wait().await;
-            answer(ask(topic, key).await.map_err(Refusal::from));
+            respond(ask(topic, key).await.map_err(PulsarError::from));
         });
     }
 }

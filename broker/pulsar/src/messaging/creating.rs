@@ -3,50 +3,50 @@
 use magnetar_broker_topic::Handle;
 use magnetar_proto::pulsar::api;
 
-use super::sessions::{CannotCreate, Creation, Kind, Pending};
-use crate::connection::context::{Context, Room};
-use crate::wire::refusal::Refusal;
+use super::sessions::{CreateError, Creation, Kind, PendingId};
+use crate::connection::context::{Context, RequestPermit};
+use crate::wire::error::PulsarError;
 
 /// A request to create a producer or a consumer.
-pub(crate) enum Wanted {
+pub(crate) enum CreateRequest {
     Producer(Box<api::CommandProducer>),
     Consumer(Box<api::CommandSubscribe>),
 }
 
-impl Wanted {
+impl CreateRequest {
     fn id(&self) -> (Kind, u64) {
         match self {
-            Wanted::Producer(command) => (Kind::Producer, command.producer_id),
-            Wanted::Consumer(command) => (Kind::Consumer, command.consumer_id),
+            CreateRequest::Producer(command) => (Kind::Producer, command.producer_id),
+            CreateRequest::Consumer(command) => (Kind::Consumer, command.consumer_id),
         }
     }
 
     fn request_id(&self) -> u64 {
         match self {
-            Wanted::Producer(command) => command.request_id,
-            Wanted::Consumer(command) => command.request_id,
+            CreateRequest::Producer(command) => command.request_id,
+            CreateRequest::Consumer(command) => command.request_id,
         }
     }
 }
 
 impl Context {
-    pub(crate) fn on_wanted(&self, room: Room, wanted: Wanted) {
-        let ((kind, id), request_id) = (wanted.id(), wanted.request_id());
+    pub(crate) fn on_create(&self, request_permit: RequestPermit, request: CreateRequest) {
+        let ((kind, id), request_id) = (request.id(), request.request_id());
         let creation = match self.sessions.begin_creation(kind, id) {
             Ok(creation) => creation,
-            Err(reason) => return self.refuse(request_id, cannot_create(reason)),
+            Err(reason) => return self.send_error(request_id, creation_error(reason)),
         };
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             // On success, the topic sends the response.
-            if let Err(refusal) = context.create(creation, wanted).await {
-                context.refuse(request_id, refusal);
+            if let Err(error) = context.create(creation, request).await {
+                context.send_error(request_id, error);
             }
         });
     }
 
-    async fn create(&self, mut creation: Creation, wanted: Wanted) -> Result<(), Refusal> {
-        let (cancelled, id) = (creation.cancelled(), wanted.id());
+    async fn create(&self, mut creation: Creation, request: CreateRequest) -> Result<(), PulsarError> {
+        let (cancelled, id) = (creation.cancelled(), request.id());
         // This is set as soon as the topic may have registered the producer or consumer.
         let mut entered = None;
         let outcome = tokio::select! {
@@ -54,7 +54,7 @@ impl Context {
             () = cancelled.given() => Err(cancelled_by_client()),
             outcome = async {
                 creation.turn.wait().await;
-                self.enter(&mut entered, &creation.id(), wanted).await
+                self.enter(&mut entered, &creation.id(), request).await
             } => outcome,
         };
         let outcome = match outcome {
@@ -74,26 +74,31 @@ impl Context {
         outcome
     }
 
-    async fn enter(&self, entered: &mut Option<Handle>, id: &Pending, wanted: Wanted) -> Result<(), Refusal> {
-        match wanted {
-            Wanted::Producer(command) => self.enter_producer(entered, id, *command).await,
-            Wanted::Consumer(command) => self.enter_consumer(entered, id, *command).await,
+    async fn enter(
+        &self,
+        entered: &mut Option<Handle>,
+        id: &PendingId,
+        request: CreateRequest,
+    ) -> Result<(), PulsarError> {
+        match request {
+            CreateRequest::Producer(command) => self.attach_producer(entered, id, *command).await,
+            CreateRequest::Consumer(command) => self.attach_consumer(entered, id, *command).await,
         }
     }
 }
 
-fn cannot_create(reason: CannotCreate) -> Refusal {
+fn creation_error(reason: CreateError) -> PulsarError {
     match reason {
-        CannotCreate::Pending => {
-            Refusal::not_ready("a producer or consumer with this id is still being created; wait for the response to the \
-                 first request")
-        }
-        CannotCreate::TooMany => {
-            Refusal::not_allowed("this connection has too many producers and consumers; use more connections")
-        }
+        CreateError::Pending => PulsarError::not_ready(
+            "a producer or consumer with this id is still being created; wait for the response to the \
+                 first request",
+        ),
+        CreateError::TooMany => PulsarError::not_allowed(
+            "this connection has too many producers and consumers; use more connections",
+        ),
     }
 }
 
-fn cancelled_by_client() -> Refusal {
-    Refusal::not_ready("the client closed the producer or consumer while it was being created")
+fn cancelled_by_client() -> PulsarError {
+    PulsarError::not_ready("the client closed the producer or consumer while it was being created")
 }

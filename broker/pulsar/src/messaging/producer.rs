@@ -11,15 +11,15 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api::{self, ServerError};
 use magnetar_proto::pulsar::entry;
 
-use super::sessions::{Found, Kind, Pending};
-use crate::connection::context::{Context, Room, properties};
-use crate::wire::refusal::Refusal;
+use super::sessions::{Kind, PendingId, SessionState};
+use crate::connection::context::{Context, RequestPermit, properties};
+use crate::wire::error::PulsarError;
 
 /// A protocol violation by the client, after which the connection must be closed.
 pub(crate) type Violation = String;
 
 /// The action to take for a validated SEND.
-pub(crate) enum Send {
+pub(crate) enum SendAction {
     /// Publishes the message to this topic once the publish budget has capacity for it.
     To(Handle),
     /// The SEND needs no further action: it was rejected with SEND_ERROR, or dropped because its producer is
@@ -34,14 +34,14 @@ impl Context {
 
     /// Adds a producer to its topic. Sets `entered` as soon as the topic may have registered the producer, so
     /// that the caller can undo a cancelled request.
-    pub(crate) async fn enter_producer(
+    pub(crate) async fn attach_producer(
         &self,
         entered: &mut Option<Handle>,
-        id: &Pending,
+        id: &PendingId,
         command: api::CommandProducer,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PulsarError> {
         if command.txn_enabled() {
-            return Err(transactions_are_off());
+            return Err(transactions_unsupported());
         }
         let name: TopicName = command.topic.parse()?;
         let subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
@@ -70,7 +70,7 @@ impl Context {
 
     /// Returns the callback that sends PRODUCER_SUCCESS once the topic accepts the producer, unless the
     /// client has closed the producer meanwhile.
-    fn welcome_producer(&self, request_id: u64, id: Pending, topic: Handle) -> Welcome<ProducerReady> {
+    fn welcome_producer(&self, request_id: u64, id: PendingId, topic: Handle) -> Welcome<ProducerReady> {
         let context = self.clone();
         Welcome::new(move |ready: &ProducerReady| {
             if context.sessions.created(&id, topic, context.permit.clone()) {
@@ -79,7 +79,7 @@ impl Context {
         })
     }
 
-    pub(crate) async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, Refusal> {
+    pub(crate) async fn schema_rule(&self, topic: &TopicName) -> Result<Rule, PulsarError> {
         Ok(self.service.policies.schema_rule(topic).await?)
     }
 
@@ -102,18 +102,22 @@ impl Context {
     }
 
     /// Validates a SEND. If only this message is invalid, sends SEND_ERROR and keeps the connection open.
-    pub(crate) fn check_send(&self, send: &api::CommandSend, message: &Bytes) -> Result<Send, Violation> {
+    pub(crate) fn check_send(
+        &self,
+        send: &api::CommandSend,
+        message: &Bytes,
+    ) -> Result<SendAction, Violation> {
         let topic = match self.sessions.find(Kind::Producer, send.producer_id) {
-            Found::Ready(topic) => topic,
-            Found::Creating => {
+            SessionState::Ready(topic) => topic,
+            SessionState::Creating => {
                 return Err(format!("SEND before producer {} was answered", send.producer_id));
             }
             // In the Java client a send can race with the close, and the client then fails that send itself.
             // Closing the connection would make its other producers send duplicates.
-            Found::Closed => return Ok(Send::Done),
-            Found::Unknown => return Err(format!("SEND for unknown producer {}", send.producer_id)),
+            SessionState::Closed => return Ok(SendAction::Done),
+            SessionState::Unknown => return Err(format!("SEND for unknown producer {}", send.producer_id)),
         };
-        let refusal = if let Err(mismatch) = entry::verify_checksum(message) {
+        let error = if let Err(mismatch) = entry::verify_checksum(message) {
             tracing::warn!(
                 peer = self.outbound.client().address,
                 client = self.outbound.client().version,
@@ -122,20 +126,20 @@ impl Context {
                 sequence_id = send.sequence_id,
                 "rejected a message with a wrong checksum: {mismatch}"
             );
-            Refusal::new(ServerError::ChecksumError, mismatch.to_string())
+            PulsarError::new(ServerError::ChecksumError, mismatch.to_string())
         } else if send.txnid_most_bits.is_some() && send.txnid_least_bits.is_some() {
-            transactions_are_off()
+            transactions_unsupported()
         } else {
-            return Ok(Send::To(topic));
+            return Ok(SendAction::To(topic));
         };
         self.send(api::CommandSendError {
             producer_id: send.producer_id,
             sequence_id: send.sequence_id.max(send.highest_sequence_id()),
-            error: refusal.code as i32,
-            message: refusal.message,
+            error: error.code as i32,
+            message: error.message,
         });
         topic.note_refused_send(self.producer_key(send.producer_id));
-        Ok(Send::Done)
+        Ok(SendAction::Done)
     }
 
     /// Publishes a SEND that [`Self::check_send`] has accepted.
@@ -152,12 +156,16 @@ impl Context {
         });
     }
 
-    pub(crate) fn on_close_producer(&self, room: Room, command: api::CommandCloseProducer) {
+    pub(crate) fn on_close_producer(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandCloseProducer,
+    ) {
         let Some((mut turn, topic)) = self.sessions.begin_close(Kind::Producer, command.producer_id) else {
             return self.succeed(command.request_id);
         };
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             turn.wait().await;
             if let Some(topic) = topic {
                 // This fails only if the topic has closed, which also removes the producer.
@@ -168,8 +176,8 @@ impl Context {
     }
 }
 
-pub(crate) fn transactions_are_off() -> Refusal {
-    Refusal::not_allowed("transactions are not enabled on this broker; use a client without transactions")
+pub(crate) fn transactions_unsupported() -> PulsarError {
+    PulsarError::not_allowed("transactions are not enabled on this broker; use a client without transactions")
 }
 
 pub(crate) fn success(request_id: u64, ready: ProducerReady) -> api::CommandProducerSuccess {

@@ -5,22 +5,22 @@ use magnetar_broker_core::namespace::version_bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
-use crate::connection::context::{Context, Room};
-use crate::wire::refusal::Refusal;
+use crate::connection::context::{Context, RequestPermit};
+use crate::wire::error::PulsarError;
 
 impl Context {
-    pub(crate) fn on_get_schema(&self, room: Room, command: api::CommandGetSchema) {
+    pub(crate) fn on_get_schema(&self, request_permit: RequestPermit, command: api::CommandGetSchema) {
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             let mut response = match context.schema(&command).await {
                 Ok((version, schema)) => api::CommandGetSchemaResponse {
                     schema: Some(schema),
                     schema_version: Some(version_bytes(version)),
                     ..Default::default()
                 },
-                Err(refusal) => api::CommandGetSchemaResponse {
-                    error_code: Some(refusal.code as i32),
-                    error_message: Some(refusal.message),
+                Err(error) => api::CommandGetSchemaResponse {
+                    error_code: Some(error.code as i32),
+                    error_message: Some(error.message),
                     ..Default::default()
                 },
             };
@@ -29,7 +29,7 @@ impl Context {
         });
     }
 
-    async fn schema(&self, command: &api::CommandGetSchema) -> Result<(u64, api::Schema), Refusal> {
+    async fn schema(&self, command: &api::CommandGetSchema) -> Result<(u64, api::Schema), PulsarError> {
         let topic: TopicName = command.topic.parse()?;
         let schemas = &self.service.schemas;
         let found = match &command.schema_version {
@@ -40,22 +40,29 @@ impl Context {
             }
         };
         let (version, record) = found.ok_or_else(|| {
-            Refusal::new(ServerError::TopicNotFound, format!("topic {topic} has no schema, or not the requested version"))
+            PulsarError::new(
+                ServerError::TopicNotFound,
+                format!("topic {topic} has no schema, or not the requested version"),
+            )
         })?;
         Ok((version, record.schema))
     }
 
-    pub(crate) fn on_get_or_create_schema(&self, room: Room, command: api::CommandGetOrCreateSchema) {
+    pub(crate) fn on_get_or_create_schema(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandGetOrCreateSchema,
+    ) {
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             let mut response = match context.get_or_create(&command).await {
                 Ok(version) => api::CommandGetOrCreateSchemaResponse {
                     schema_version: Some(version),
                     ..Default::default()
                 },
-                Err(refusal) => api::CommandGetOrCreateSchemaResponse {
-                    error_code: Some(refusal.code as i32),
-                    error_message: Some(refusal.message),
+                Err(error) => api::CommandGetOrCreateSchemaResponse {
+                    error_code: Some(error.code as i32),
+                    error_message: Some(error.message),
                     ..Default::default()
                 },
             };
@@ -64,7 +71,7 @@ impl Context {
         });
     }
 
-    async fn get_or_create(&self, command: &api::CommandGetOrCreateSchema) -> Result<Bytes, Refusal> {
+    async fn get_or_create(&self, command: &api::CommandGetOrCreateSchema) -> Result<Bytes, PulsarError> {
         let topic: TopicName = command.topic.parse()?;
         self.service.topics.get_or_load(&topic, false).await?;
         if command.schema.r#type() == api::schema::Type::None {
@@ -74,9 +81,9 @@ impl Context {
     }
 }
 
-fn parse_version(bytes: &Bytes) -> Result<u64, Refusal> {
+fn parse_version(bytes: &Bytes) -> Result<u64, PulsarError> {
     let version = <[u8; 8]>::try_from(bytes.as_ref()).map_err(|_| {
-        Refusal::new(
+        PulsarError::new(
             ServerError::IncompatibleSchema,
             "a schema version must be 8 bytes long; omit the version to get the latest schema",
         )

@@ -58,7 +58,7 @@ struct Session {
 }
 
 /// The current state of a producer or consumer id.
-pub(crate) enum Found {
+pub(crate) enum SessionState {
     Ready(Handle),
     Creating,
     /// The client closed the id recently.
@@ -67,7 +67,7 @@ pub(crate) enum Found {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CannotCreate {
+pub(crate) enum CreateError {
     /// A creation with the same id is already in progress.
     Pending,
     TooMany,
@@ -86,12 +86,12 @@ pub(crate) struct Creation {
     pub(crate) turn: Turn,
     /// The topic that the id was attached to before this creation.
     previous: Option<Handle>,
-    id: Pending,
+    id: PendingId,
 }
 
 /// A producer or consumer id that is being created, with its cancellation signal.
 #[derive(Clone)]
-pub(crate) struct Pending {
+pub(crate) struct PendingId {
     key: Key,
     cancelled: Signal,
 }
@@ -99,13 +99,13 @@ pub(crate) struct Pending {
 impl Sessions {
     /// Starts a PRODUCER or SUBSCRIBE request and takes its turn. An existing id may be created again; the
     /// topic decides whether to accept that.
-    pub(crate) fn begin_creation(self: &Arc<Self>, kind: Kind, id: u64) -> Result<Creation, CannotCreate> {
+    pub(crate) fn begin_creation(self: &Arc<Self>, kind: Kind, id: u64) -> Result<Creation, CreateError> {
         let mut table = self.table();
         let key = (kind, id);
         let known = table.sessions.len();
         match table.sessions.get(&key) {
-            Some(session) if session.creating.is_some() => return Err(CannotCreate::Pending),
-            None if known >= SESSIONS_MAX => return Err(CannotCreate::TooMany),
+            Some(session) if session.creating.is_some() => return Err(CreateError::Pending),
+            None if known >= SESSIONS_MAX => return Err(CreateError::TooMany),
             _ => {}
         }
         let cancelled = Signal::new();
@@ -117,22 +117,22 @@ impl Sessions {
         session.creating = Some(cancelled.clone());
         let previous = session.topic.clone();
         let turn = session.take_turn(self, key);
-        Ok(Creation { turn, previous, id: Pending { key, cancelled } })
+        Ok(Creation { turn, previous, id: PendingId { key, cancelled } })
     }
 
     /// Records that a creation succeeded. Returns false if the creation was cancelled, in which case the
     /// caller must undo it.
-    pub(crate) fn created(&self, id: &Pending, topic: Handle, permit: Permit) -> bool {
+    pub(crate) fn created(&self, id: &PendingId, topic: Handle, permit: Permit) -> bool {
         let mut table = self.table();
-        let wanted = !id.cancelled.is_given();
+        let is_active = !id.cancelled.is_given();
         if let Some(session) = table.sessions.get_mut(&id.key)
-            && wanted
+            && is_active
         {
             session.creating = None;
             session.topic = Some(topic);
             session.permit = permit;
         }
-        wanted
+        is_active
     }
 
     /// Records that a creation failed or is being undone. Also detaches the id from its previous topic.
@@ -172,13 +172,13 @@ impl Sessions {
         Some((session.take_turn(self, (kind, id)), topic))
     }
 
-    pub(crate) fn find(&self, kind: Kind, id: u64) -> Found {
+    pub(crate) fn find(&self, kind: Kind, id: u64) -> SessionState {
         let table = self.table();
         match table.sessions.get(&(kind, id)) {
-            Some(Session { creating: Some(_), .. }) => Found::Creating,
-            Some(Session { topic: Some(topic), .. }) => Found::Ready(topic.clone()),
-            _ if table.closed.contains(&(kind, id)) => Found::Closed,
-            _ => Found::Unknown,
+            Some(Session { creating: Some(_), .. }) => SessionState::Creating,
+            Some(Session { topic: Some(topic), .. }) => SessionState::Ready(topic.clone()),
+            _ if table.closed.contains(&(kind, id)) => SessionState::Closed,
+            _ => SessionState::Unknown,
         }
     }
 
@@ -232,8 +232,8 @@ impl Sessions {
 }
 
 impl Table {
-    fn topics(&self, wanted: impl Fn(Kind) -> bool) -> Vec<Handle> {
-        let of_kind = self.sessions.iter().filter(|((kind, _), _)| wanted(*kind));
+    fn topics(&self, is_selected: impl Fn(Kind) -> bool) -> Vec<Handle> {
+        let of_kind = self.sessions.iter().filter(|((kind, _), _)| is_selected(*kind));
         let mut topics: Vec<Handle> = of_kind.filter_map(|(_, session)| session.topic.clone()).collect();
         topics.sort_by(|a, b| a.name().cmp(b.name()));
         topics.dedup_by(|a, b| a.same_topic(b));
@@ -274,7 +274,7 @@ impl Creation {
         self.id.cancelled.clone()
     }
 
-    pub(crate) fn id(&self) -> Pending {
+    pub(crate) fn id(&self) -> PendingId {
         self.id.clone()
     }
 
@@ -324,10 +324,10 @@ mod tests {
     fn an_id_that_is_being_created_cannot_be_created_again() {
         let sessions = sessions();
         let creation = sessions.begin_creation(Kind::Consumer, 7).expect("a new id");
-        assert_eq!(sessions.begin_creation(Kind::Consumer, 7).err(), Some(CannotCreate::Pending));
+        assert_eq!(sessions.begin_creation(Kind::Consumer, 7).err(), Some(CreateError::Pending));
         assert!(sessions.begin_creation(Kind::Producer, 7).is_ok(), "producers have ids of their own");
         sessions.not_created(&creation);
-        assert!(matches!(sessions.find(Kind::Consumer, 7), Found::Unknown));
+        assert!(matches!(sessions.find(Kind::Consumer, 7), SessionState::Unknown));
     }
 
     #[test]
@@ -339,8 +339,8 @@ mod tests {
             assert!(sessions.created(&creation.id(), topic, Permit::default()));
             drop(sessions.begin_close(Kind::Producer, id));
         }
-        assert!(matches!(sessions.find(Kind::Producer, 0), Found::Unknown));
-        assert!(matches!(sessions.find(Kind::Producer, 1), Found::Closed));
+        assert!(matches!(sessions.find(Kind::Producer, 0), SessionState::Unknown));
+        assert!(matches!(sessions.find(Kind::Producer, 1), SessionState::Closed));
     }
 
     #[test]

@@ -168,7 +168,9 @@ impl TakesRuns for Connection {
     }
 
     fn deliver_run(&self, encoded: &Encoded, entries: Range<usize>) {
-        let frames = Arc::clone(&encoded.form).downcast::<Frames>().expect("a topic passes a run only to clients with the same encoded form");
+        let frames = Arc::clone(&encoded.form)
+            .downcast::<Frames>()
+            .expect("a topic passes a run only to clients with the same encoded form");
         self.push(Queued::Part(Part::new(&frames, entries)));
     }
 }

@@ -482,7 +482,8 @@ mod tests {
         const FULL_MAX: usize = 8;
         let slow_clients = SlowClients::new(FULL_MAX * HIGH_WATER_BYTES);
         let message = Bytes::from(vec![0; 4096]);
-        let clients = (0..1000).map(|id| Outbound::with_shared_limit(slow_clients.clone(), ConnectionId(id), "slow"));
+        let clients =
+            (0..1000).map(|id| Outbound::with_shared_limit(slow_clients.clone(), ConnectionId(id), "slow"));
         let clients: Vec<_> = clients
             .inspect(|client| {
                 while client.is_writable() {
@@ -491,8 +492,14 @@ mod tests {
             })
             .collect();
         let waiting: usize = clients.iter().map(|client| client.queued_bytes()).sum();
-        assert!(waiting < (FULL_MAX + 1) * HIGH_WATER_BYTES + 1000 * (REDUCED_HIGH_WATER_BYTES + 8192), "{waiting}");
-        assert!(drain(&clients[999]).await.1, "a connection with a reduced limit also resumes when it has drained");
+        assert!(
+            waiting < (FULL_MAX + 1) * HIGH_WATER_BYTES + 1000 * (REDUCED_HIGH_WATER_BYTES + 8192),
+            "{waiting}"
+        );
+        assert!(
+            drain(&clients[999]).await.1,
+            "a connection with a reduced limit also resumes when it has drained"
+        );
         drop(clients);
         let (full, _) = slow_clients.water_marks();
         assert_eq!(full, HIGH_WATER_BYTES, "closed connections do not count against the shared limit");

@@ -35,22 +35,22 @@ pub(crate) fn dag(topic: &TopicName, layout: &Layout, controller: Option<Owner>)
     }
 }
 
-pub(crate) fn assignment(topic: &TopicName, told: &Assignment) -> api::ScalableConsumerAssignment {
+pub(crate) fn assignment(topic: &TopicName, source: &Assignment) -> api::ScalableConsumerAssignment {
     let assigned = |(id, is_shared): &(u64, bool)| {
-        let segment = told.layout.get(*id)?;
+        let segment = source.layout.get(*id)?;
         let buckets = segment.bucket_ranges().filter(|_| *is_shared);
         Some(api::ScalableAssignedSegment {
             segment_id: segment.id,
             hash_start: segment.first.into(),
             hash_end: segment.last.into(),
-            segment_topic: told.layout.name_of(topic, segment).to_string(),
+            segment_topic: source.layout.name_of(topic, segment).to_string(),
             bucket_ranges: buckets
                 .map(|(first, last)| api::IntRange { start: first.into(), end: last.into() })
                 .collect(),
         })
     };
     api::ScalableConsumerAssignment {
-        layout_epoch: told.layout.epoch,
-        segments: told.segments.iter().filter_map(assigned).collect(),
+        layout_epoch: source.layout.epoch,
+        segments: source.segments.iter().filter_map(assigned).collect(),
     }
 }

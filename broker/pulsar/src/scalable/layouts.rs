@@ -9,24 +9,29 @@ use magnetar_proto::pulsar::api;
 
 use super::layout::dag;
 use super::names::segmented_topic;
-use crate::connection::context::{Context, Room};
-use crate::wire::errors::for_lookup;
-use crate::wire::refusal::Refusal;
+use crate::connection::context::{Context, RequestPermit};
+use crate::wire::codes::for_lookup;
+use crate::wire::error::PulsarError;
 
 /// Maximum number of layout sessions per connection.
 pub(crate) const LAYOUTS_MAX: usize = 10_000;
 
 impl Context {
-    pub(crate) fn on_scalable_topic_lookup(&self, room: Room, command: api::CommandScalableTopicLookup) {
+    pub(crate) fn on_scalable_topic_lookup(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandScalableTopicLookup,
+    ) {
         let id = command.session_id;
         let Some(stop) = self.layouts.begin(id) else {
-            let message =
-                format!("this connection has reached its limit of {LAYOUTS_MAX} topic layout sessions; use \
-                     more connections");
-            return self.send(refused(id, Refusal::not_allowed(message)));
+            let message = format!(
+                "this connection has reached its limit of {LAYOUTS_MAX} topic layout sessions; use \
+                     more connections"
+            );
+            return self.send(error_response(id, PulsarError::not_allowed(message)));
         };
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             let opened = async {
                 let topic = segmented_topic(&command.topic)?;
                 Ok(LayoutFeed::open(&context.service, &topic, command.create_if_missing()).await?)
@@ -42,9 +47,9 @@ impl Context {
                         }
                     });
                 }
-                Err(refusal) => {
+                Err(error) => {
                     context.layouts.done(id, &stop);
-                    context.send(refused(id, refusal));
+                    context.send(error_response(id, error));
                 }
             }
         });
@@ -79,11 +84,11 @@ fn update(session_id: u64, feed: &LayoutFeed, controller: Option<Owner>) -> api:
     }
 }
 
-pub(crate) fn refused(session_id: u64, refusal: Refusal) -> api::CommandScalableTopicUpdate {
+pub(crate) fn error_response(session_id: u64, error: PulsarError) -> api::CommandScalableTopicUpdate {
     api::CommandScalableTopicUpdate {
         session_id,
-        error: Some(for_lookup(refusal.code) as i32),
-        message: Some(refusal.message),
+        error: Some(for_lookup(error.code) as i32),
+        message: Some(error.message),
         ..Default::default()
     }
 }

@@ -10,9 +10,9 @@ use magnetar_proto::pulsar::api;
 
 use super::layout::assignment;
 use super::names::segmented_topic;
-use crate::connection::context::{Context, Room};
-use crate::wire::errors::for_lookup;
-use crate::wire::refusal::Refusal;
+use crate::connection::context::{Context, RequestPermit};
+use crate::wire::codes::for_lookup;
+use crate::wire::error::PulsarError;
 
 /// Maximum number of consumer group memberships per connection.
 pub(crate) const MEMBERSHIPS_MAX: usize = 1_000;
@@ -24,20 +24,22 @@ const NAME_BYTES_MAX: usize = 1_024;
 impl Context {
     pub(crate) fn on_scalable_topic_subscribe(
         &self,
-        room: Room,
+        request_permit: RequestPermit,
         command: api::CommandScalableTopicSubscribe,
     ) {
         let (id, request_id) = (command.consumer_id, command.request_id);
         let Some(stop) = self.memberships.begin(id) else {
-            let message = format!("this connection has reached its limit of {MEMBERSHIPS_MAX} scalable topic consumers; \
-                 close some of them");
-            return self.send(refused(request_id, Refusal::not_allowed(message)));
+            let message = format!(
+                "this connection has reached its limit of {MEMBERSHIPS_MAX} scalable topic consumers; \
+                 close some of them"
+            );
+            return self.send(error_response(request_id, PulsarError::not_allowed(message)));
         };
         let context = self.clone();
-        self.spawn(room, async move {
+        self.spawn(request_permit, async move {
             let joined = tokio::select! {
                 biased;
-                () = stop.given() => Err(Refusal::not_ready("the consumer was closed, or replaced by a request with the same id")),
+                () = stop.given() => Err(PulsarError::not_ready("the consumer was closed, or replaced by a request with the same id")),
                 joined = context.join(&command) => joined,
             };
             match joined {
@@ -48,26 +50,28 @@ impl Context {
                         () = context.send_assignments(id, membership) => {}
                     }
                 })),
-                Err(refusal) => {
+                Err(error) => {
                     context.memberships.done(id, &stop);
-                    context.send(refused(request_id, refusal));
+                    context.send(error_response(request_id, error));
                 }
             }
         });
     }
 
     /// Joins the consumer group, and responds with the new member's segments.
-    async fn join(&self, command: &api::CommandScalableTopicSubscribe) -> Result<Membership, Refusal> {
+    async fn join(&self, command: &api::CommandScalableTopicSubscribe) -> Result<Membership, PulsarError> {
         for name in [&command.subscription, &command.consumer_name] {
             if name.is_empty() || name.len() > NAME_BYTES_MAX {
-                let reason =
-                    format!("the subscription name and the consumer name must each be 1 to {NAME_BYTES_MAX} \
-                         bytes long");
-                return Err(Refusal::not_allowed(reason));
+                let reason = format!(
+                    "the subscription name and the consumer name must each be 1 to {NAME_BYTES_MAX} \
+                         bytes long"
+                );
+                return Err(PulsarError::not_allowed(reason));
             }
         }
         let topic = segmented_topic(&command.topic)?;
-        let not_served_here = || Refusal::not_ready(format!("another broker serves {topic}; repeat the lookup"));
+        let not_served_here =
+            || PulsarError::not_ready(format!("another broker serves {topic}; repeat the lookup"));
         // A scalable topic is not created here. Its layout session creates it, because only that request
         // states whether the client wants creation.
         let feed = LayoutFeed::open(&self.service, &topic, topic.form() == Form::Regular).await?;
@@ -80,10 +84,10 @@ impl Context {
         };
         let mut membership =
             Membership::new(&self.service, feed, &command.subscription, reading, &command.consumer_name);
-        let Told::Segments(told) = membership.next().await else { return Err(not_served_here()) };
+        let Told::Segments(assigned) = membership.next().await else { return Err(not_served_here()) };
         self.send(api::CommandScalableTopicSubscribeResponse {
             request_id: command.request_id,
-            assignment: Some(assignment(membership.topic(), &told)),
+            assignment: Some(assignment(membership.topic(), &assigned)),
             ..Default::default()
         });
         Ok(membership)
@@ -92,8 +96,8 @@ impl Context {
     /// Sends each new assignment to the member for as long as this broker controls the topic, and then closes
     /// the connection.
     async fn send_assignments(&self, consumer_id: u64, mut membership: Membership) {
-        while let Told::Segments(told) = membership.next().await {
-            let assignment = assignment(membership.topic(), &told);
+        while let Told::Segments(assigned) = membership.next().await {
+            let assignment = assignment(membership.topic(), &assigned);
             self.send(api::CommandScalableTopicAssignmentUpdate { consumer_id, assignment });
         }
         // Only a closed connection makes the client ask the new controller for its segments. Apache Pulsar
@@ -110,11 +114,14 @@ impl Context {
     }
 }
 
-pub(crate) fn refused(request_id: u64, refusal: Refusal) -> api::CommandScalableTopicSubscribeResponse {
+pub(crate) fn error_response(
+    request_id: u64,
+    error: PulsarError,
+) -> api::CommandScalableTopicSubscribeResponse {
     api::CommandScalableTopicSubscribeResponse {
         request_id,
-        error: Some(for_lookup(refusal.code) as i32),
-        message: Some(refusal.message),
+        error: Some(for_lookup(error.code) as i32),
+        message: Some(error.message),
         assignment: None,
     }
 }

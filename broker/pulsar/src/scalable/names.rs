@@ -3,22 +3,25 @@
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 use magnetar_proto::pulsar::api::ServerError;
 
-use crate::wire::refusal::Refusal;
+use crate::wire::error::PulsarError;
 
 /// Parses the name of a topic that has a segment layout. The topic must be persistent, and must not be a
 /// segment or a partition.
-pub(crate) fn segmented_topic(text: &str) -> Result<TopicName, Refusal> {
+pub(crate) fn segmented_topic(text: &str) -> Result<TopicName, PulsarError> {
     let topic: TopicName = text.parse()?;
     if topic.domain() != Domain::Persistent {
-        return Err(Refusal::not_allowed(format!("{topic} is not persistent and has no segments")));
+        return Err(PulsarError::not_allowed(format!("{topic} is not persistent and has no segments")));
     }
     if topic.form() == Form::Segment {
-        return Err(Refusal::not_allowed(format!("{topic} is a segment; use {}", topic.scalable())));
+        return Err(PulsarError::not_allowed(format!("{topic} is a segment; use {}", topic.scalable())));
     }
     if topic.partition().is_some() {
         let whole = topic.without_partition();
         // Apache Pulsar returns the same error code.
-        return Err(Refusal::new(ServerError::TopicNotFound, format!("{topic} is a partition; use {whole}")));
+        return Err(PulsarError::new(
+            ServerError::TopicNotFound,
+            format!("{topic} is a partition; use {whole}"),
+        ));
     }
     Ok(topic)
 }

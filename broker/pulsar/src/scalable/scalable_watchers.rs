@@ -8,10 +8,10 @@ use magnetar_broker_core::namespace::LoadError;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 
-use crate::connection::context::{Context, Room};
+use crate::connection::context::{Context, RequestPermit};
 use crate::discovery::topic_watchers::WATCHERS_MAX;
-use crate::wire::errors::for_lookup;
-use crate::wire::refusal::Refusal;
+use crate::wire::codes::for_lookup;
+use crate::wire::error::PulsarError;
 
 /// Length of a watcher's pause after a listing, as a multiple of the listing's duration. The pause combines
 /// many new topics into one update.
@@ -21,22 +21,27 @@ const PAUSE_FACTOR: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Context {
-    pub(crate) fn on_watch_scalable_topics(&self, room: Room, command: api::CommandWatchScalableTopics) {
+    pub(crate) fn on_watch_scalable_topics(
+        &self,
+        request_permit: RequestPermit,
+        command: api::CommandWatchScalableTopics,
+    ) {
         let id = command.watch_id;
         let Some(stop) = self.scalable_watchers.begin(id) else {
-            let message =
-                format!("this connection has reached its limit of {WATCHERS_MAX} scalable topic watchers; \
-                     close some consumers");
-            return self.send(refused(id, Refusal::not_allowed(message)));
+            let message = format!(
+                "this connection has reached its limit of {WATCHERS_MAX} scalable topic watchers; \
+                     close some consumers"
+            );
+            return self.send(error_response(id, PulsarError::not_allowed(message)));
         };
         let context = self.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = stop.given() => {}
-                Err(refusal) = context.watch_scalable_topics(room, command) => {
+                Err(error) = context.watch_scalable_topics(request_permit, command) => {
                     context.scalable_watchers.done(id, &stop);
-                    context.send(refused(id, refusal));
+                    context.send(error_response(id, error));
                 }
             }
         });
@@ -46,9 +51,9 @@ impl Context {
     /// be sent.
     async fn watch_scalable_topics(
         &self,
-        room: Room,
+        request_permit: RequestPermit,
         command: api::CommandWatchScalableTopics,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PulsarError> {
         let (service, watch_id) = (&self.service, command.watch_id);
         let namespace: NamespaceName = command.namespace.parse()?;
         if service.store.namespace(&namespace).await?.is_none() {
@@ -63,7 +68,7 @@ impl Context {
         let mut known: BTreeSet<TopicName> = list().await?;
         let snapshot = Some(api::ScalableTopicsSnapshot { topics: names(known.iter()) });
         self.send(api::CommandWatchScalableTopicsUpdate { watch_id, snapshot, ..Default::default() });
-        drop(room);
+        drop(request_permit);
         loop {
             changes.since(seen).await;
             let (count, began) = (changes.count(), service.clock.now());
@@ -89,11 +94,11 @@ fn names<'a>(topics: impl Iterator<Item = &'a TopicName>) -> Vec<String> {
     topics.map(ToString::to_string).collect()
 }
 
-pub(crate) fn refused(watch_id: u64, refusal: Refusal) -> api::CommandWatchScalableTopicsUpdate {
+pub(crate) fn error_response(watch_id: u64, error: PulsarError) -> api::CommandWatchScalableTopicsUpdate {
     api::CommandWatchScalableTopicsUpdate {
         watch_id,
-        error: Some(for_lookup(refusal.code) as i32),
-        message: Some(refusal.message),
+        error: Some(for_lookup(error.code) as i32),
+        message: Some(error.message),
         ..Default::default()
     }
 }

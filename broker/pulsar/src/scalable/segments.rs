@@ -9,13 +9,13 @@ use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
 use magnetar_proto::pulsar::api::{self};
 
 use crate::connection::context::{Context, properties};
-use crate::wire::refusal::Refusal;
+use crate::wire::error::PulsarError;
 
 impl Context {
     /// Returns the error for a producer whose topic could not be loaded. A producer with an old layout may
     /// name a deleted segment; that is reported as terminated, so that the producer waits for the next
     /// layout.
-    pub(crate) async fn producer_load_error(&self, name: &TopicName, error: LoadError) -> Refusal {
+    pub(crate) async fn producer_load_error(&self, name: &TopicName, error: LoadError) -> PulsarError {
         let (Some(id), LoadError::NotFound(_)) = (name.segment(), &error) else { return error.into() };
         match self.service.store.scalable_in_use(name).await {
             Ok(Some(record)) if id < record.layout.next_id => TopicError::Terminated.into(),
@@ -31,7 +31,7 @@ impl Context {
         name: &TopicName,
         topic: &Handle,
         command: &api::CommandSubscribe,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PulsarError> {
         // A regular topic becomes a segment only through a migration, which terminates it.
         if name.form() != Form::Segment && !topic.is_terminated() {
             return Ok(());

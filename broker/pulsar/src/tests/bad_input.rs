@@ -5,18 +5,18 @@ use magnetar_proto::pulsar::frame::MAX_FRAME_SIZE;
 use magnetar_proto::pulsar::{Command, api};
 use proptest::prelude::*;
 
-use super::peer::{Bench, Peer, connect};
+use super::peer::{Peer, TestService, connect};
 
 /// Sends the bytes after a handshake, and checks that this connection is closed while another one keeps
 /// working.
 async fn closes_only_its_connection(bytes: &[u8]) {
-    let bench = Bench::new().await;
-    let mut bystander = bench.connect().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut bystander = fixture.connect().await;
+    let mut peer = fixture.connect().await;
     peer.send_bytes(bytes).await;
     peer.closed().await;
     bystander.is_alive().await;
-    assert_eq!(bench.service.connections.count(), 1);
+    assert_eq!(fixture.service.connections.count(), 1);
 }
 
 #[tokio::test]
@@ -40,66 +40,66 @@ async fn an_unknown_command_closes_the_connection() {
 
 #[tokio::test]
 async fn a_command_that_only_a_broker_sends_closes_the_connection() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send(api::CommandSuccess { request_id: 1, schema: None }).await;
     peer.closed().await;
 }
 
 #[tokio::test]
 async fn a_command_before_connect_closes_the_connection() {
-    let bench = Bench::new().await;
-    let mut peer = bench.dial();
+    let fixture = TestService::new().await;
+    let mut peer = fixture.dial();
     peer.send(api::CommandPing {}).await;
     peer.closed().await;
 }
 
 #[tokio::test]
 async fn a_second_connect_closes_the_connection() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send(connect(21)).await;
     peer.closed().await;
 }
 
 #[tokio::test]
 async fn send_before_producer_closes_the_connection() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send_with_payload(api::CommandSend::default(), Bytes::from_static(b"anything")).await;
     peer.closed().await;
 }
 
 #[tokio::test]
 async fn send_without_a_message_closes_the_connection() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send(api::CommandSend::default()).await;
     peer.closed().await;
 }
 
 #[tokio::test]
 async fn a_silent_peer_is_pinged_and_then_disconnected() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
-    bench.clock.advance(bench.service.config.keep_alive);
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
+    fixture.clock.advance(fixture.service.config.keep_alive);
     assert_eq!(peer.receive().await, Some(Command::Ping(api::CommandPing {})));
     peer.send(api::CommandPong {}).await;
     peer.is_alive().await;
-    bench.clock.advance(bench.service.config.keep_alive);
+    fixture.clock.advance(fixture.service.config.keep_alive);
     assert_eq!(peer.receive().await, Some(Command::Ping(api::CommandPing {})));
-    bench.clock.advance(bench.service.config.keep_alive);
+    fixture.clock.advance(fixture.service.config.keep_alive);
     peer.closed().await;
 }
 
 #[tokio::test]
 async fn a_peer_that_does_not_connect_in_time_is_disconnected() {
-    let bench = Bench::new().await;
-    let peer: Peer = bench.dial();
-    while bench.clock.sleepers() == 0 {
+    let fixture = TestService::new().await;
+    let peer: Peer = fixture.dial();
+    while fixture.clock.sleepers() == 0 {
         tokio::task::yield_now().await;
     }
-    bench.clock.advance(bench.service.config.keep_alive);
+    fixture.clock.advance(fixture.service.config.keep_alive);
     peer.closed().await;
 }
 
@@ -112,8 +112,8 @@ proptest! {
     fn no_bytes_make_a_connection_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), after_handshake in any::<bool>()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            let bench = Bench::new().await;
-            let mut peer = if after_handshake { bench.connect().await } else { bench.dial() };
+            let fixture = TestService::new().await;
+            let mut peer = if after_handshake { fixture.connect().await } else { fixture.dial() };
             peer.send_bytes(&bytes).await;
             peer.hang_up().await;
         });

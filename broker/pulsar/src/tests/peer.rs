@@ -27,7 +27,7 @@ use crate::outbound::slow_clients::SlowClients;
 
 /// Timeout for every wait in these tests. It is long enough for any machine, so reaching it means that the
 /// test has failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A topic loader that always fails.
 struct NoTopics;
@@ -39,12 +39,12 @@ impl LoadTopic for NoTopics {
 }
 
 /// A broker service with a manual clock.
-pub(super) struct Bench {
+pub(super) struct TestService {
     pub(super) service: Arc<BrokerService>,
     pub(super) clock: Arc<ManualClock>,
 }
 
-impl Bench {
+impl TestService {
     pub(super) async fn new() -> Self {
         let metadata: SharedMetadata = Arc::new(MemoryStore::new());
         bootstrap(&metadata, "standalone", &ClusterData::default(), 4).await.expect("a new cluster");
@@ -59,7 +59,7 @@ impl Bench {
         let service =
             Arc::new(BrokerService::alone(config, metadata, environment, advertised, Arc::new(NoTopics)));
         tokio::spawn(controller::follow_records(Arc::clone(&service), Signal::new()));
-        Bench { service, clock }
+        TestService { service, clock }
     }
 
     /// Opens a connection without sending CONNECT.
@@ -120,7 +120,7 @@ impl Peer {
 
     /// Returns the next command, or `None` if the broker closed the connection.
     pub(super) async fn receive(&mut self) -> Option<Command> {
-        tokio::time::timeout(PATIENCE, self.next_frame())
+        tokio::time::timeout(TIMEOUT, self.next_frame())
             .await
             .expect("the broker responds before the timeout")
             .map(|f| f.command)
@@ -147,7 +147,10 @@ impl Peer {
     /// Disconnects, and checks that the broker's task ends without a panic.
     pub(super) async fn hang_up(self) {
         drop(self.socket);
-        tokio::time::timeout(PATIENCE, self.served).await.expect("the connection's task ends before the timeout").expect("the connection's task does not panic");
+        tokio::time::timeout(TIMEOUT, self.served)
+            .await
+            .expect("the connection's task ends before the timeout")
+            .expect("the connection's task does not panic");
     }
 
     /// Checks that the broker responds to a PING.

@@ -5,16 +5,16 @@ use magnetar_broker_topic::Handle;
 use magnetar_proto::pulsar::api::{self, ServerError};
 use magnetar_proto::pulsar::{Command, entry};
 
-use super::peer::Bench;
+use super::peer::TestService;
 use crate::connection::context::Context;
-use crate::messaging::producer::Send;
+use crate::messaging::producer::SendAction;
 use crate::messaging::sessions::Kind;
 use crate::outbound::{ConnectionId, Outbound, Queued};
 
 /// Returns a connection context with producer 1 on a topic that does not process its requests.
 async fn with_producer() -> Context {
-    let bench = Bench::new().await;
-    let context = Context::new(bench.service, Outbound::new(ConnectionId(1), "peer"));
+    let fixture = TestService::new().await;
+    let context = Context::new(fixture.service, Outbound::new(ConnectionId(1), "peer"));
     let (topic, _) = Handle::of_nobody("persistent://public/default/t");
     let creation = context.sessions.begin_creation(Kind::Producer, 1).expect("a new id");
     assert!(context.sessions.created(&creation.id(), topic, Default::default()));
@@ -49,7 +49,7 @@ fn send(sequence_id: u64) -> api::CommandSend {
 #[tokio::test]
 async fn an_intact_message_goes_to_its_topic() {
     let context = with_producer().await;
-    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(Send::To(_))));
+    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(SendAction::To(_))));
     assert_eq!(sent(&context).await, []);
 }
 
@@ -58,8 +58,8 @@ async fn a_wrong_checksum_refuses_that_message_only() {
     let context = with_producer().await;
     let mut damaged = message();
     *damaged.last_mut().expect("bytes") ^= 1;
-    assert!(matches!(context.check_send(&send(7), &damaged.freeze()), Ok(Send::Done)));
-    assert!(matches!(context.check_send(&send(8), &message().freeze()), Ok(Send::To(_))));
+    assert!(matches!(context.check_send(&send(7), &damaged.freeze()), Ok(SendAction::Done)));
+    assert!(matches!(context.check_send(&send(8), &message().freeze()), Ok(SendAction::To(_))));
     let answers = sent(&context).await;
     let [Command::SendError(error)] = &answers[..] else { panic!("{answers:?}") };
     assert_eq!((error.producer_id, error.sequence_id, error.error()), (1, 9, ServerError::ChecksumError));
@@ -69,7 +69,7 @@ async fn a_wrong_checksum_refuses_that_message_only() {
 async fn a_message_in_a_transaction_is_refused() {
     let context = with_producer().await;
     let command = api::CommandSend { txnid_most_bits: Some(0), txnid_least_bits: Some(0), ..send(7) };
-    assert!(matches!(context.check_send(&command, &message().freeze()), Ok(Send::Done)));
+    assert!(matches!(context.check_send(&command, &message().freeze()), Ok(SendAction::Done)));
     let answers = sent(&context).await;
     let [Command::SendError(error)] = &answers[..] else { panic!("{answers:?}") };
     assert_eq!(error.error(), ServerError::NotAllowedError);
@@ -89,10 +89,13 @@ async fn a_send_for_an_unknown_or_pending_producer_breaks_the_protocol() {
 async fn a_send_behind_the_close_of_its_producer_is_dropped_and_the_connection_stays() {
     let context = with_producer().await;
     drop(context.sessions.begin_close(Kind::Producer, 1));
-    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(Send::Done)));
+    assert!(matches!(context.check_send(&send(7), &message().freeze()), Ok(SendAction::Done)));
 
     let again = context.sessions.begin_creation(Kind::Producer, 1).expect("a free id");
     context.sessions.not_created(&again);
-    assert!(context.check_send(&send(8), &message().freeze()).is_err(), "a producer that never existed is a protocol violation");
+    assert!(
+        context.check_send(&send(8), &message().freeze()).is_err(),
+        "a producer that never existed is a protocol violation"
+    );
     assert_eq!(sent(&context).await, []);
 }

@@ -4,12 +4,12 @@ use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
-use super::peer::{Bench, Peer, connect};
+use super::peer::{Peer, TestService, connect};
 
 #[tokio::test]
 async fn the_handshake_reports_the_limits_and_only_supported_features() {
-    let bench = Bench::new().await;
-    let mut peer = bench.dial();
+    let fixture = TestService::new().await;
+    let mut peer = fixture.dial();
     peer.send(connect(12)).await;
     let Some(Command::Connected(connected)) = peer.receive().await else { panic!("no CONNECTED") };
     assert_eq!((connected.protocol_version(), connected.max_message_size()), (12, 5 * 1024 * 1024));
@@ -40,11 +40,11 @@ async fn partitions(peer: &mut Peer, topic: &str, create: bool) -> Result<u32, S
 
 #[tokio::test]
 async fn partition_metadata_distinguishes_partitioned_plain_and_missing_topics() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     let topic = "p".parse().expect("a topic name");
     let record = PartitionedTopicMetadata { partitions: 4, ..Default::default() };
-    bench.service.store.create_partitioned(&topic, &record, 100).await.expect("a new topic");
+    fixture.service.store.create_partitioned(&topic, &record, 100).await.expect("a new topic");
 
     assert_eq!(partitions(&mut peer, "p", true).await, Ok(4));
     assert_eq!(partitions(&mut peer, "p-partition-1", true).await, Ok(0));
@@ -57,8 +57,8 @@ async fn partition_metadata_distinguishes_partitioned_plain_and_missing_topics()
 
 #[tokio::test]
 async fn a_lookup_leads_to_this_broker_through_the_address_the_client_came_by() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     let mut lookup = api::CommandLookupTopic { topic: "t".into(), request_id: 6, ..Default::default() };
     peer.send(lookup.clone()).await;
     let Some(Command::LookupTopicResponse(found)) = peer.receive().await else { panic!("no response") };
@@ -84,8 +84,8 @@ async fn error(peer: &mut Peer) -> (u64, ServerError) {
 
 #[tokio::test]
 async fn unsupported_requests_are_rejected_and_the_connection_stays_open() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send(api::CommandNewTxn { request_id: 1, ..Default::default() }).await;
     assert_eq!(error(&mut peer).await, (1, ServerError::NotAllowedError));
     peer.send(api::CommandTcClientConnectRequest { request_id: 2, tc_id: 0 }).await;
@@ -95,8 +95,8 @@ async fn unsupported_requests_are_rejected_and_the_connection_stays_open() {
 
 #[tokio::test]
 async fn requests_for_unknown_consumers_and_producers_are_answered() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send(api::CommandFlow { consumer_id: 9, message_permits: 1 }).await;
     peer.send(api::CommandAck { consumer_id: 9, request_id: Some(1), ..Default::default() }).await;
     let Some(Command::AckResponse(response)) = peer.receive().await else { panic!("no ACK_RESPONSE") };
@@ -122,8 +122,8 @@ async fn requests_for_unknown_consumers_and_producers_are_answered() {
 
 #[tokio::test]
 async fn a_producer_of_a_topic_that_does_not_load_gets_a_retriable_error() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     for request_id in 1..3 {
         peer.send(api::CommandProducer { topic: "t".into(), request_id, ..Default::default() }).await;
         assert_eq!(error(&mut peer).await, (request_id, ServerError::ServiceNotReady));
@@ -134,14 +134,14 @@ async fn a_producer_of_a_topic_that_does_not_load_gets_a_retriable_error() {
 
 #[tokio::test]
 async fn topics_are_listed_by_pattern_and_not_again_when_nothing_changed() {
-    let bench = Bench::new().await;
+    let fixture = TestService::new().await;
     for name in ["a1", "a2", "b"] {
         let key = format!("/managed-ledgers/public/default/persistent/{name}");
         let put =
-            bench.service.metadata.put(&key, bytes::Bytes::new(), magnetar_common::metadata::Expect::Any);
+            fixture.service.metadata.put(&key, bytes::Bytes::new(), magnetar_common::metadata::Expect::Any);
         put.await.expect("a put");
     }
-    let mut peer = bench.connect().await;
+    let mut peer = fixture.connect().await;
     let mut request = api::CommandGetTopicsOfNamespace {
         request_id: 1,
         namespace: "public/default".into(),

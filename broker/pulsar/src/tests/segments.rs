@@ -10,17 +10,17 @@ use magnetar_common::metadata::Expect;
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ScalableConsumerType, ServerError};
 
-use super::peer::{Bench, Peer};
+use super::peer::{Peer, TestService};
 
-async fn partitioned(bench: &Bench, topic: &str, partitions: u32) {
+async fn partitioned(fixture: &TestService, topic: &str, partitions: u32) {
     let record = PartitionedTopicMetadata { partitions, ..Default::default() };
     let topic = topic.parse().expect("a topic name");
-    bench.service.store.create_partitioned(&topic, &record, 100).await.expect("created");
+    fixture.service.store.create_partitioned(&topic, &record, 100).await.expect("created");
 }
 
-async fn grow(bench: &Bench, topic: &str, partitions: u32) {
+async fn grow(fixture: &TestService, topic: &str, partitions: u32) {
     let topic = topic.parse().expect("a topic name");
-    bench.service.store.grow_partitions(&topic, partitions, 100).await.expect("grown");
+    fixture.service.store.grow_partitions(&topic, partitions, 100).await.expect("grown");
 }
 
 fn open(session_id: u64, topic: &str) -> api::CommandScalableTopicLookup {
@@ -48,21 +48,21 @@ fn named(names: &[&str]) -> Vec<String> {
 
 #[tokio::test]
 async fn the_layout_of_a_topic_is_sent_and_resent_when_it_grows() {
-    let bench = Bench::new().await;
-    partitioned(&bench, "p", 2).await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    partitioned(&fixture, "p", 2).await;
+    let mut peer = fixture.connect().await;
     peer.send(open(1, "plain")).await;
     assert_eq!(segments(&mut peer, 1).await, named(&["plain"]));
     peer.send(open(2, "persistent://public/default/p")).await;
     assert_eq!(segments(&mut peer, 2).await, named(&["p-partition-0", "p-partition-1"]));
 
-    partitioned(&bench, "other", 3).await;
-    grow(&bench, "p", 3).await;
+    partitioned(&fixture, "other", 3).await;
+    grow(&fixture, "p", 3).await;
     let grown = named(&["p-partition-0", "p-partition-1", "p-partition-2"]);
     assert_eq!(segments(&mut peer, 2).await, grown);
     peer.send(api::CommandScalableTopicClose { session_id: 2 }).await;
     peer.is_alive().await;
-    grow(&bench, "p", 4).await;
+    grow(&fixture, "p", 4).await;
     peer.send(open(3, "p")).await;
     assert_eq!(segments(&mut peer, 3).await.len(), 4, "the closed session receives no update");
     peer.is_alive().await;
@@ -72,23 +72,23 @@ async fn the_layout_of_a_topic_is_sent_and_resent_when_it_grows() {
 /// last.
 #[tokio::test]
 async fn new_partitions_are_reported_when_the_count_is_updated_after_their_creation() {
-    let bench = Bench::new().await;
-    partitioned(&bench, "p", 1).await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    partitioned(&fixture, "p", 1).await;
+    let mut peer = fixture.connect().await;
     peer.send(open(1, "p")).await;
     assert_eq!(segments(&mut peer, 1).await, named(&["p-partition-0"]));
     let made = "/managed-ledgers/public/default/persistent/p-partition-1";
-    bench.service.metadata.put(made, Bytes::new(), Expect::Any).await.expect("a put");
+    fixture.service.metadata.put(made, Bytes::new(), Expect::Any).await.expect("a put");
     let mut feed =
-        bench.service.feeds.follow(&"public/default".parse().expect("a namespace")).await.expect("a feed");
+        fixture.service.feeds.follow(&"public/default".parse().expect("a namespace")).await.expect("a feed");
     while feed.topics().len() < 2 {
         assert!(feed.changed().await);
     }
     peer.is_alive().await;
-    grow(&bench, "p", 2).await;
+    grow(&fixture, "p", 2).await;
     // The total is less than the keep-alive interval, so the broker sends no PING.
     for _ in 0..100 {
-        bench.clock.advance(Duration::from_millis(50));
+        fixture.clock.advance(Duration::from_millis(50));
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
@@ -98,8 +98,8 @@ async fn new_partitions_are_reported_when_the_count_is_updated_after_their_creat
 
 #[tokio::test]
 async fn a_topic_without_a_layout_is_rejected_and_the_connection_stays_open() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     let cases = [
         ("topic://no/where/t", ServerError::TopicNotFound),
         ("segment://public/default/t/0000-ffff-0", ServerError::NotAllowedError),
@@ -121,8 +121,8 @@ async fn a_topic_without_a_layout_is_rejected_and_the_connection_stays_open() {
 }
 
 /// Splits a segment in the metadata store, as another broker's controller would.
-async fn split(bench: &Bench, topic: &str, segment: u64) {
-    let (store, topic) = (&bench.service.store, topic.parse().expect("a topic name"));
+async fn split(fixture: &TestService, topic: &str, segment: u64) {
+    let (store, topic) = (&fixture.service.store, topic.parse().expect("a topic name"));
     let (mut record, version) = store.scalable(&topic).await.expect("read").expect("a record");
     record.layout.apply(record.layout.plan(&[Step::Split(segment)]).expect("a change"), 7);
     store.replace_scalable(&topic, &record, version).await.expect("written");
@@ -130,18 +130,22 @@ async fn split(bench: &Bench, topic: &str, segment: u64) {
 
 #[tokio::test]
 async fn a_scalable_topic_is_created_by_its_first_session_and_found_under_both_names() {
-    let bench = Bench::new().await;
-    partitioned(&bench, "p", 1).await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    partitioned(&fixture, "p", 1).await;
+    let mut peer = fixture.connect().await;
     peer.send(open(1, "topic://public/default/p")).await;
-    assert_eq!(segments(&mut peer, 1).await, named(&["p-partition-0"]), "a regular topic remains a regular topic");
+    assert_eq!(
+        segments(&mut peer, 1).await,
+        named(&["p-partition-0"]),
+        "a regular topic remains a regular topic"
+    );
     let topic = "topic://public/default/t";
     peer.send(api::CommandScalableTopicLookup { create_if_missing: Some(false), ..open(2, topic) }).await;
     assert_eq!(update(&mut peer).await.error(), ServerError::TopicNotFound);
     peer.send(open(2, topic)).await;
     assert_eq!(segments(&mut peer, 2).await, [""]);
 
-    split(&bench, "t", 0).await;
+    split(&fixture, "t", 0).await;
     let received = update(&mut peer).await;
     let dag = received.dag.as_ref().expect("a layout");
     let shape = Vec::from_iter(
@@ -159,12 +163,12 @@ async fn a_scalable_topic_is_created_by_its_first_session_and_found_under_both_n
 
 #[tokio::test]
 async fn a_watcher_receives_the_scalable_topics_that_match_its_properties() {
-    let bench = Bench::new().await;
+    let fixture = TestService::new().await;
     let name = |local: &str| format!("topic://public/default/{local}");
     let create = async |local: &str, team: &str| {
         let (topic, properties) =
             (name(local).parse().expect("a topic name"), [("team".into(), team.into())]);
-        controller::create(&bench.service, &topic, 1, properties.into()).await.expect("created");
+        controller::create(&fixture.service, &topic, 1, properties.into()).await.expect("created");
     };
     let received = async |peer: &mut Peer| match peer.receive().await {
         Some(Command::WatchScalableTopicsUpdate(update)) => update,
@@ -172,7 +176,7 @@ async fn a_watcher_receives_the_scalable_topics_that_match_its_properties() {
     };
     create("a", "x").await;
     create("b", "y").await;
-    let mut peer = bench.connect().await;
+    let mut peer = fixture.connect().await;
     let property_filters = vec![api::KeyValue { key: "team".into(), value: "x".into() }];
     let watch = api::CommandWatchScalableTopics {
         namespace: "public/default".into(),
@@ -184,7 +188,7 @@ async fn a_watcher_receives_the_scalable_topics_that_match_its_properties() {
     create("c", "y").await;
     create("d", "x").await;
     assert_eq!(received(&mut peer).await.diff.expect("a change").added, [name("d")]);
-    bench
+    fixture
         .service
         .metadata
         .delete("/magnetar/scalable-topics/public/default/a", Expect::Any)
@@ -197,8 +201,8 @@ async fn a_watcher_receives_the_scalable_topics_that_match_its_properties() {
 
 #[tokio::test]
 async fn only_a_broker_may_send_layouts() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     peer.send(api::CommandScalableTopicUpdate { session_id: 1, ..Default::default() }).await;
     peer.closed().await;
 }
@@ -247,9 +251,9 @@ async fn reassigned(peer: &mut Peer, consumer_id: u64) -> Vec<u64> {
 
 #[tokio::test]
 async fn consumers_of_a_group_share_the_partitions() {
-    let bench = Bench::new().await;
-    partitioned(&bench, "p", 2).await;
-    let (mut one, mut two) = (bench.connect().await, bench.connect().await);
+    let fixture = TestService::new().await;
+    partitioned(&fixture, "p", 2).await;
+    let (mut one, mut two) = (fixture.connect().await, fixture.connect().await);
     assert_eq!(joined(&mut one, subscribe(1, "p", "a")).await, [0, 1]);
     assert_eq!(joined(&mut two, subscribe(7, "p", "b")).await, [1]);
     assert_eq!(reassigned(&mut one, 1).await, [0]);
@@ -257,7 +261,7 @@ async fn consumers_of_a_group_share_the_partitions() {
         api::CommandScalableTopicSubscribe { subscription: "t".into(), ..subscribe(8, "p", "b") };
     assert_eq!(joined(&mut two, other_group).await, [0, 1]);
 
-    grow(&bench, "p", 4).await;
+    grow(&fixture, "p", 4).await;
     assert_eq!(reassigned(&mut one, 1).await.len(), 2);
     let mut received = Vec::new();
     for _ in 0..2 {
@@ -276,17 +280,19 @@ async fn consumers_of_a_group_share_the_partitions() {
     one.send(api::CommandScalableTopicUnsubscribe { request_id: 9, consumer_id: 1 }).await;
     assert_eq!(one.receive().await, Some(api::CommandSuccess { request_id: 9, schema: None }.into()));
     let all_left = async {
-        while !bench.service.scalable.groups.is_empty() {
+        while !fixture.service.scalable.groups.is_empty() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), all_left).await.expect("all members are removed before the timeout");
+    tokio::time::timeout(Duration::from_secs(30), all_left)
+        .await
+        .expect("all members are removed before the timeout");
 }
 
 #[tokio::test]
 async fn invalid_members_are_rejected_and_the_connection_stays_open() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     let cases = [
         (subscribe(1, "topic://public/default/t", "a"), ServerError::TopicNotFound),
         (subscribe(2, "t", ""), ServerError::NotAllowedError),

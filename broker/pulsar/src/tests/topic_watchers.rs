@@ -6,7 +6,7 @@ use magnetar_common::metadata::Expect;
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
-use super::peer::{Bench, Peer};
+use super::peer::{Peer, TestService};
 
 fn watch(id: u64, pattern: &str) -> api::CommandWatchTopicList {
     api::CommandWatchTopicList {
@@ -22,12 +22,12 @@ fn key(topic: &str) -> String {
     format!("{}/{topic}", layout::managed_ledgers(&"public/default".parse().expect("a namespace")))
 }
 
-async fn create(bench: &Bench, topic: &str) {
-    bench.service.metadata.put(&key(topic), Bytes::new(), Expect::Any).await.expect("a put");
+async fn create(fixture: &TestService, topic: &str) {
+    fixture.service.metadata.put(&key(topic), Bytes::new(), Expect::Any).await.expect("a put");
 }
 
-async fn delete(bench: &Bench, topic: &str) {
-    bench.service.metadata.delete(&key(topic), Expect::Any).await.expect("a delete");
+async fn delete(fixture: &TestService, topic: &str) {
+    fixture.service.metadata.delete(&key(topic), Expect::Any).await.expect("a delete");
 }
 
 /// Starts a watcher, and returns its initial topic list and that list's hash.
@@ -56,10 +56,10 @@ fn named(topic: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn a_watcher_is_notified_of_created_and_deleted_topics() {
-    let bench = Bench::new().await;
-    create(&bench, "a1").await;
-    create(&bench, "b").await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    create(&fixture, "a1").await;
+    create(&fixture, "b").await;
+    let mut peer = fixture.connect().await;
     let (topics, hash) = found(&mut peer, watch(7, "persistent://public/default/a.*")).await;
     assert_eq!(topics, named("a1"));
     let again =
@@ -72,13 +72,13 @@ async fn a_watcher_is_notified_of_created_and_deleted_topics() {
     peer.send(api::CommandWatchTopicListClose { request_id: 9, watcher_id: 8 }).await;
     assert_eq!(peer.receive().await, Some(api::CommandSuccess { request_id: 9, schema: None }.into()));
 
-    create(&bench, "b2").await;
-    create(&bench, "a2").await;
+    create(&fixture, "b2").await;
+    create(&fixture, "a2").await;
     // The key of a topic's cursor must not be reported as a topic.
-    create(&bench, "a2/a3").await;
+    create(&fixture, "a2/a3").await;
     let came = update(&mut peer).await;
     assert_eq!((came.watcher_id, came.new_topics, came.deleted_topics), (7, named("a2"), Vec::new()));
-    delete(&bench, "a1").await;
+    delete(&fixture, "a1").await;
     let gone = update(&mut peer).await;
     assert_eq!((gone.watcher_id, gone.new_topics, gone.deleted_topics), (7, Vec::new(), named("a1")));
     assert_ne!(gone.topics_hash, came.topics_hash);
@@ -86,22 +86,22 @@ async fn a_watcher_is_notified_of_created_and_deleted_topics() {
 
 #[tokio::test]
 async fn every_partition_of_a_new_or_grown_topic_is_reported() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     assert!(found(&mut peer, watch(1, "public/default/p")).await.0.is_empty());
     let topic = "p".parse().expect("a topic name");
     let record =
         magnetar_broker_core::namespace::PartitionedTopicMetadata { partitions: 1, ..Default::default() };
-    bench.service.store.create_partitioned(&topic, &record, 9).await.expect("created");
+    fixture.service.store.create_partitioned(&topic, &record, 9).await.expect("created");
     assert_eq!(update(&mut peer).await.new_topics, named("p-partition-0"));
-    bench.service.store.grow_partitions(&topic, 2, 9).await.expect("grown");
+    fixture.service.store.grow_partitions(&topic, 2, 9).await.expect("grown");
     assert_eq!(update(&mut peer).await.new_topics, named("p-partition-1"));
 }
 
 #[tokio::test]
 async fn invalid_watchers_are_rejected_and_the_connection_stays_open() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     let cases = [
         (watch(1, "("), ServerError::NotAllowedError),
         (watch(2, &"a".repeat(51)), ServerError::NotAllowedError),
@@ -129,15 +129,17 @@ async fn invalid_watchers_are_rejected_and_the_connection_stays_open() {
 
 #[tokio::test]
 async fn the_feed_of_an_unwatched_namespace_is_released() {
-    let bench = Bench::new().await;
-    let mut peer = bench.connect().await;
+    let fixture = TestService::new().await;
+    let mut peer = fixture.connect().await;
     found(&mut peer, watch(1, "public/default/a")).await;
-    assert_eq!(bench.service.feeds.count(), 1);
+    assert_eq!(fixture.service.feeds.count(), 1);
     peer.hang_up().await;
     let released = async {
-        while bench.service.feeds.count() > 0 {
+        while fixture.service.feeds.count() > 0 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(30), released).await.expect("the namespace's feed is released before the timeout");
+    tokio::time::timeout(std::time::Duration::from_secs(30), released)
+        .await
+        .expect("the namespace's feed is released before the timeout");
 }

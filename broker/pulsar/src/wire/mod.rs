@@ -1,5 +1,5 @@
 //! Translates between the broker's errors and values and their representation in the Pulsar protocol.
 
-pub(crate) mod errors;
-pub(crate) mod refusal;
+pub(crate) mod codes;
+pub(crate) mod error;
 pub(crate) mod values;

@@ -215,7 +215,7 @@ pub(super) async fn a_throttled_topic_delays_no_other_topic_of_its_tenant<D: Dri
     site.stop().await;
 }
 
-pub(super) async fn a_slow_reader_delays_nobody_and_loses_nothing<D: Driver>() {
+pub(super) async fn a_slow_reader_delays_no_other_client_and_loses_nothing<D: Driver>() {
     let site = TestBroker::start().await;
     let mut producer: D = site.producer("acme", ACME).await;
     let mut slow: D = site.consumer("acme", ACME).await;

@@ -43,7 +43,7 @@ macro_rules! suite {
                     limits::a_publish_rate_throttles_only_its_tenant,
                     limits::throttled_requests_are_charged_and_delay_no_other_tenant,
                     limits::a_throttled_topic_delays_no_other_topic_of_its_tenant,
-                    limits::a_slow_reader_delays_nobody_and_loses_nothing,
+                    limits::a_slow_reader_delays_no_other_client_and_loses_nothing,
                 }
             })*
         }

@@ -48,9 +48,7 @@ pub(super) struct TestBroker {
 }
 
 pub(super) async fn within_timeout(case: impl Future<Output = ()>) {
-    tokio::time::timeout(CASE_TIMEOUT, Box::pin(case))
-        .await
-        .expect("the case completes before the timeout");
+    tokio::time::timeout(CASE_TIMEOUT, Box::pin(case)).await.expect("the case completes before the timeout");
 }
 
 /// Yields until the broker has done all work that needs neither a clock advance nor another thread.

@@ -20,9 +20,9 @@ impl World {
     fn commit(&mut self, group: &str, numbers: std::ops::Range<i32>, metadata: usize) -> Result<(), Code> {
         let sized = |number| {
             let (partition, committed) = offset(number, 1, 0);
-            (partition, Committed { metadata: "m".repeat(metadata), ..committed })
+            (partition, CommittedOffset { metadata: "m".repeat(metadata), ..committed })
         };
-        self.table.commit(&GroupName::parse(group).unwrap(), &who("", -1), numbers.map(sized).collect())
+        self.table.commit(&GroupName::parse(group).unwrap(), &identity("", -1), numbers.map(sized).collect())
     }
 
     /// Gives each group the classic member `a`, which has joined and must sync next.
@@ -32,7 +32,7 @@ impl World {
             world.select(group);
             world.join_as("a", None);
         }
-        world.pass(QUIET);
+        world.pass(INITIAL_REBALANCE_DELAY);
         world
     }
 
@@ -88,7 +88,8 @@ fn assignments_cannot_grow_past_the_limit() {
     let errors = Vec::from_iter((0..ATTEMPTS).map(|group| {
         world.select(group);
         let assignments = [("a".to_owned(), Bytes::from(vec![0; LARGE]))].into();
-        let sync = SyncRequest { who: who("a", 1), protocol_type: None, protocol: None, assignments };
+        let sync =
+            SyncRequest { identity: identity("a", 1), protocol_type: None, protocol: None, assignments };
         let (reply, mut pending) = oneshot::channel();
         world.table.sync(&world.name, sync, reply);
         world.store();
@@ -109,8 +110,12 @@ fn consumers_cannot_grow_past_the_limit_by_subscribing_to_more_names_or_partitio
             world.select(group);
             let names = vec!["n".repeat(name_bytes.div_ceil(100)); 100];
             let subscription = Subscription { names, pattern: String::new() };
-            let beat =
-                Beat { who: who("a", 1), subscription, topics: vec![topic(partitions)], ..Beat::default() };
+            let beat = ConsumerHeartbeat {
+                identity: identity("a", 1),
+                subscription,
+                topics: vec![topic(partitions)],
+                ..ConsumerHeartbeat::default()
+            };
             world.table.consumer_heartbeat(&world.name, beat).err()
         }));
         world.assert_stopped_at_the_limit(&errors);

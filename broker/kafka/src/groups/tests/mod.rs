@@ -10,9 +10,9 @@ use bytes::Bytes;
 use magnetar_proto::kafka::Code;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::classic::{QUIET, Synced};
-use super::group::OFFSETS_KEPT_MS;
-use super::table::{EXPIRE_EVERY, SWEEP_EVERY, Table};
+use super::classic::{INITIAL_REBALANCE_DELAY, SyncResponse};
+use super::group::OFFSET_RETENTION_MS;
+use super::table::{EXPIRY_CHECK_INTERVAL, SWEEP_INTERVAL, Table};
 use super::*;
 
 const SESSION: Duration = Duration::from_secs(10);
@@ -26,19 +26,26 @@ struct World {
     log: Vec<(Bytes, Option<Bytes>)>,
 }
 
-fn who(member: &str, generation: i32) -> Who {
-    Who { member: member.into(), instance: None, generation }
+fn identity(member: &str, generation: i32) -> MemberIdentity {
+    MemberIdentity { member: member.into(), instance: None, generation }
 }
 
-fn offset(number: i32, offset: i64, at_ms: u64) -> (Partition, Committed) {
+fn offset(number: i32, offset: i64, at_ms: u64) -> (Partition, CommittedOffset) {
     (
         ("t".parse().unwrap(), number),
-        Committed { offset, leader_epoch: -1, metadata: "m".into(), at_ms, expires_ms: None, topic_id: 7 },
+        CommittedOffset {
+            offset,
+            leader_epoch: -1,
+            metadata: "m".into(),
+            at_ms,
+            expires_ms: None,
+            topic_id: 7,
+        },
     )
 }
 
-fn topic(partitions: i32) -> Subscribed {
-    Subscribed { id: 7, name: "t".into(), partitions }
+fn topic(partitions: i32) -> SubscribedTopic {
+    SubscribedTopic { id: 7, name: "t".into(), partitions }
 }
 
 impl World {
@@ -95,7 +102,10 @@ impl World {
         let is_known =
             self.table.groups.get(&self.name).is_some_and(|group| group.classic.members.contains_key(id));
         Join {
-            who: Who { instance: instance.map(Into::into), ..who(if is_known { id } else { "" }, -1) },
+            identity: MemberIdentity {
+                instance: instance.map(Into::into),
+                ..identity(if is_known { id } else { "" }, -1)
+            },
             fresh_id: id.into(),
             takes_id_first: false,
             can_skip_assignment: true,
@@ -109,7 +119,7 @@ impl World {
         }
     }
 
-    fn join_as(&mut self, id: &str, instance: Option<&str>) -> Pending<Joined> {
+    fn join_as(&mut self, id: &str, instance: Option<&str>) -> Pending<JoinResponse> {
         let join = self.join_request(id, instance);
         let (reply, pending) = oneshot::channel();
         self.table.join(&self.name, join, reply);
@@ -118,12 +128,17 @@ impl World {
     }
 
     /// Sends SyncGroup. If the sender is the leader, each member's assignment is its own id.
-    fn sync(&mut self, id: &str, generation: i32) -> Pending<Synced> {
+    fn sync(&mut self, id: &str, generation: i32) -> Pending<SyncResponse> {
         let assignments = ["a", "b"].map(|id| (id.to_owned(), Bytes::from(id))).into();
         let (reply, pending) = oneshot::channel();
         self.table.sync(
             &self.name,
-            SyncRequest { who: who(id, generation), protocol_type: None, protocol: None, assignments },
+            SyncRequest {
+                identity: identity(id, generation),
+                protocol_type: None,
+                protocol: None,
+                assignments,
+            },
             reply,
         );
         self.store();
@@ -134,7 +149,7 @@ impl World {
     fn stable(instance_of_a: Option<&str>) -> World {
         let mut world = World::new();
         let _joins = [world.join_as("a", instance_of_a), world.join_as("b", None)];
-        world.pass(QUIET);
+        world.pass(INITIAL_REBALANCE_DELAY);
         let mut follower = world.sync("b", 1);
         assert!(follower.try_recv().is_err(), "a follower's SyncGroup waits for the leader");
         world.sync("a", 1);
@@ -143,22 +158,25 @@ impl World {
     }
 
     fn heartbeat(&mut self, id: &str, generation: i32) -> Result<(), Code> {
-        self.table.heartbeat(&self.name, &who(id, generation)).map(drop)
+        self.table.heartbeat(&self.name, &identity(id, generation)).map(drop)
     }
 
     /// Sends a ConsumerGroupHeartbeat for a member that subscribes to a topic with two partitions. Returns
     /// the member's epoch, and its assignment if the response contains one.
     fn beat(&mut self, id: &str, epoch: i32, owned: &[i32]) -> Result<(i32, Option<Vec<i32>>), Code> {
-        let beat = Beat {
-            who: who(id, epoch),
+        let beat = ConsumerHeartbeat {
+            identity: identity(id, epoch),
             rebalance: (epoch == 0).then_some(REBALANCE),
             topics: vec![topic(2)],
             classic_topics: [("t".into(), Some(topic(2)))].into(),
             owned: Some(owned.iter().map(|number| (7, *number)).collect()),
-            ..Beat::default()
+            ..ConsumerHeartbeat::default()
         };
-        let told = self.table.consumer_heartbeat(&self.name, beat)?;
-        Ok((told.epoch, told.assignment.map(|share| share.into_iter().map(|(_, number)| number).collect())))
+        let response = self.table.consumer_heartbeat(&self.name, beat)?;
+        Ok((
+            response.epoch,
+            response.assignment.map(|share| share.into_iter().map(|(_, number)| number).collect()),
+        ))
     }
 }
 
@@ -175,7 +193,7 @@ fn a_member_without_heartbeats_is_removed_and_the_others_rebalance() {
     let joined = world.join_as("b", None).try_recv().unwrap().unwrap();
     assert_eq!((joined.generation, &*joined.leader, joined.members.len()), (2, "b", 1));
     assert_eq!(
-        world.table.commit(&world.name, &who("b", 1), vec![offset(0, 1, 0)]),
+        world.table.commit(&world.name, &identity("b", 1), vec![offset(0, 1, 0)]),
         Err(Code::IllegalGeneration)
     );
 }
@@ -200,7 +218,7 @@ fn a_static_member_rejoins_without_a_rebalance_and_its_old_id_is_fenced() {
     world.fail_over();
     assert_eq!(world.sync("z", 1).try_recv().unwrap().unwrap().assignment, "a");
     assert_eq!(world.heartbeat("b", 1), Ok(()));
-    let former = Who { instance: Some("i".into()), ..who("a", 1) };
+    let former = MemberIdentity { instance: Some("i".into()), ..identity("a", 1) };
     assert_eq!(world.table.heartbeat(&world.name, &former), Err(Code::FencedInstanceId));
 }
 
@@ -208,16 +226,16 @@ fn a_static_member_rejoins_without_a_rebalance_and_its_old_id_is_fenced() {
 fn offsets_survive_a_failover_and_expire_a_week_after_the_last_member_leaves() {
     let mut world = World::stable(None);
     assert_eq!(
-        world.table.commit(&world.name, &who("", -1), vec![offset(0, 1, 0)]),
+        world.table.commit(&world.name, &identity("", -1), vec![offset(0, 1, 0)]),
         Err(Code::UnknownMemberId)
     );
-    world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+    world.table.commit(&world.name, &identity("a", 1), vec![offset(0, 5, 0)]).unwrap();
     world.fail_over();
     assert_eq!(world.table.delete(&world.name), Err(Code::NonEmptyGroup));
-    world.pass(Duration::from_millis(OFFSETS_KEPT_MS));
+    world.pass(Duration::from_millis(OFFSET_RETENTION_MS));
     world.fail_over();
     assert_eq!(*world.table.groups[&world.name].offsets(), [offset(0, 5, 0)].into());
-    world.pass(SWEEP_EVERY);
+    world.pass(SWEEP_INTERVAL);
     world.fail_over();
     assert!(world.table.groups.is_empty());
 }
@@ -226,20 +244,20 @@ fn offsets_survive_a_failover_and_expire_a_week_after_the_last_member_leaves() {
 fn a_commits_retention_time_replaces_the_default_unless_a_member_reads_the_topic() {
     let mut world = World::new();
     let retained = |topic: &str, expires_ms| {
-        ((topic.parse().unwrap(), 0), Committed { expires_ms: Some(expires_ms), ..offset(0, 5, 0).1 })
+        ((topic.parse().unwrap(), 0), CommittedOffset { expires_ms: Some(expires_ms), ..offset(0, 5, 0).1 })
     };
-    let [read, unread, long] = [retained("t", 1), retained("u", 1), retained("v", 2 * OFFSETS_KEPT_MS)];
+    let [read, unread, long] = [retained("t", 1), retained("u", 1), retained("v", 2 * OFFSET_RETENTION_MS)];
     world.beat("a", 0, &[]).unwrap();
-    world.table.commit(&world.name, &who("a", 1), vec![read.clone(), unread, long.clone()]).unwrap();
+    world.table.commit(&world.name, &identity("a", 1), vec![read.clone(), unread, long.clone()]).unwrap();
     world.fail_over();
     for _ in 0..2 {
-        world.pass(EXPIRE_EVERY / 2);
+        world.pass(EXPIRY_CHECK_INTERVAL / 2);
         world.beat("a", 1, &[0, 1]).unwrap();
     }
     assert_eq!(*world.table.groups[&world.name].offsets(), [read, long.clone()].into());
-    world.pass(Duration::from_millis(OFFSETS_KEPT_MS) + SWEEP_EVERY);
+    world.pass(Duration::from_millis(OFFSET_RETENTION_MS) + SWEEP_INTERVAL);
     assert_eq!(*world.table.groups[&world.name].offsets(), [long].into());
-    world.pass(Duration::from_millis(OFFSETS_KEPT_MS));
+    world.pass(Duration::from_millis(OFFSET_RETENTION_MS));
     world.fail_over();
     assert!(world.table.groups.is_empty());
 }
@@ -247,10 +265,10 @@ fn a_commits_retention_time_replaces_the_default_unless_a_member_reads_the_topic
 #[test]
 fn a_purged_namespace_loses_its_groups_and_other_groups_lose_their_offsets_on_its_topics() {
     let mut world = World::stable(None);
-    world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+    world.table.commit(&world.name, &identity("a", 1), vec![offset(0, 5, 0)]).unwrap();
     let other = GroupName::parse("shop/eu/g").unwrap();
     let kept = (("shop/eu/t".parse().unwrap(), 0), offset(0, 9, 0).1);
-    world.table.commit(&other, &who("", -1), vec![offset(0, 6, 0), kept.clone()]).unwrap();
+    world.table.commit(&other, &identity("", -1), vec![offset(0, 6, 0), kept.clone()]).unwrap();
     let mut waiting = world.join_as("c", None);
     world.table.purge(Purge::Namespace(world.name.namespace.clone()));
     world.store();
@@ -269,7 +287,7 @@ fn a_purged_topic_loses_its_offsets_and_a_commit_that_the_purge_overtook_is_reje
     let ((topic, _), committed) = offset(0, 5, 0);
     let kept = (("u".parse().unwrap(), 0), committed);
     let offsets = vec![offset(0, 5, 0), offset(1, 5, 0), kept.clone()];
-    world.table.commit(&world.name, &who("a", 1), offsets).unwrap();
+    world.table.commit(&world.name, &identity("a", 1), offsets).unwrap();
     world.table.purge(Purge::Topic(topic.clone()));
     let check = |seen, topic| world.table.purges.check(seen, &world.name, [topic].into_iter());
     assert_eq!(
@@ -305,7 +323,7 @@ fn a_member_that_does_not_release_revoked_partitions_in_time_is_removed() {
     }
     world.pass(REBALANCE);
     assert_eq!(world.beat("b", 2, &[]), Ok((3, Some(vec![0, 1]))));
-    assert_eq!(world.table.commit(&world.name, &who("a", 1), Vec::new()), Err(Code::UnknownMemberId));
+    assert_eq!(world.table.commit(&world.name, &identity("a", 1), Vec::new()), Err(Code::UnknownMemberId));
 }
 
 #[test]
@@ -315,7 +333,8 @@ fn members_count_as_consumers_of_another_tenants_topic_only_after_a_commit() {
         let mut world = World::new();
         world.name = GroupName::parse(group).unwrap();
         let subscription = Subscription { names: vec!["public/default/t".into()], pattern: String::new() };
-        let beat = Beat { who: who("a", 0), subscription, ..Beat::default() };
+        let beat =
+            ConsumerHeartbeat { identity: identity("a", 0), subscription, ..ConsumerHeartbeat::default() };
         world.table.consumer_heartbeat(&world.name, beat).unwrap();
         let consumers = |world: &World| {
             let mut usage = UsageByTopic::new();
@@ -323,7 +342,7 @@ fn members_count_as_consumers_of_another_tenants_topic_only_after_a_commit() {
             usage.values().map(|usage| usage.consumers).sum::<usize>()
         };
         assert_eq!(consumers(&world), usize::from(counted_before));
-        world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+        world.table.commit(&world.name, &identity("a", 1), vec![offset(0, 5, 0)]).unwrap();
         assert_eq!(consumers(&world), 1);
     }
 }

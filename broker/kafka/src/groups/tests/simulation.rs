@@ -12,7 +12,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
 use crate::groups::classic::State;
-use crate::groups::consumer::BeatResponse;
+use crate::groups::consumer::ConsumerHeartbeatResponse;
 use crate::groups::embedded::{ClassicAssignment, ClassicSubscription, write_assignment};
 
 const SLOTS: usize = 5;
@@ -48,17 +48,17 @@ enum Event {
 enum Phase {
     #[default]
     MustJoin,
-    Joining(Pending<Joined>),
-    MustSync(Joined),
-    Syncing(Pending<Synced>),
+    Joining(Pending<JoinResponse>),
+    MustSync(JoinResponse),
+    Syncing(Pending<SyncResponse>),
     Running,
-    Beating(Result<BeatResponse, Code>),
+    Beating(Result<ConsumerHeartbeatResponse, Code>),
 }
 
 struct Client {
     kind: Kind,
     fresh_id: String,
-    who: Who,
+    identity: MemberIdentity,
     owned: Partitions,
     phase: Phase,
     /// Whether the next ConsumerGroupHeartbeat repeats every field.
@@ -83,7 +83,7 @@ fn subscription(owned: &Partitions) -> Bytes {
 }
 
 /// Assigns round-robin, and withholds a partition that another member still owns.
-fn lead(joined: &Joined, partitions: i32) -> std::collections::HashMap<String, Bytes> {
+fn lead(joined: &JoinResponse, partitions: i32) -> std::collections::HashMap<String, Bytes> {
     let owned = |metadata| ClassicSubscription::read(metadata).unwrap().owned.by_id(|_| Some(7));
     let owned = Vec::from_iter(joined.members.iter().map(|(_, _, metadata)| owned(metadata)));
     let share = |rank: usize| {
@@ -102,7 +102,7 @@ impl Client {
             Phase::MustJoin | Phase::Running if self.kind == Kind::Consumer => self.beat(world, partitions),
             Phase::Beating(response) => {
                 let response = response.expect("a running member of the consumer protocol is never rejected");
-                (self.who.generation, self.sends_all) = (response.epoch, false);
+                (self.identity.generation, self.sends_all) = (response.epoch, false);
                 self.owned = response.assignment.unwrap_or_else(|| self.owned.clone());
                 Phase::Running
             }
@@ -111,7 +111,8 @@ impl Client {
                 Err(TryRecvError::Empty) => Phase::Joining(pending),
                 Err(TryRecvError::Closed) => Phase::MustJoin,
                 Ok(Ok(joined)) => {
-                    (self.who.member, self.who.generation) = (joined.member_id.clone(), joined.generation);
+                    (self.identity.member, self.identity.generation) =
+                        (joined.member_id.clone(), joined.generation);
                     Phase::MustSync(joined)
                 }
                 Ok(Err(code)) => self.failed(code),
@@ -119,7 +120,7 @@ impl Client {
             Phase::MustSync(joined) => {
                 let (reply, pending) = oneshot::channel();
                 let sync = SyncRequest {
-                    who: self.who.clone(),
+                    identity: self.identity.clone(),
                     protocol_type: Some("consumer".into()),
                     assignments: lead(&joined, partitions),
                     protocol: Some(joined.protocol),
@@ -139,12 +140,12 @@ impl Client {
                 }
                 Ok(Err(code)) => self.failed(code),
             },
-            Phase::Running => match world.table.heartbeat(&world.name, &self.who) {
+            Phase::Running => match world.table.heartbeat(&world.name, &self.identity) {
                 Ok(names) => {
                     if let Some(names) = names {
                         world.table.refresh_topics(
                             &world.name,
-                            &self.who.member,
+                            &self.identity.member,
                             &names,
                             vec![topic(partitions)],
                         );
@@ -158,13 +159,13 @@ impl Client {
     }
 
     fn beat(&mut self, world: &mut World, partitions: i32) -> Phase {
-        let beat = Beat {
-            who: self.who.clone(),
+        let beat = ConsumerHeartbeat {
+            identity: self.identity.clone(),
             rebalance: self.sends_all.then_some(REBALANCE),
             topics: vec![topic(partitions)],
             owned: Some(self.owned.clone()),
             classic_topics: [("t".into(), Some(topic(partitions)))].into(),
-            ..Beat::default()
+            ..ConsumerHeartbeat::default()
         };
         Phase::Beating(world.table.consumer_heartbeat(&world.name, beat))
     }
@@ -175,7 +176,7 @@ impl Client {
         }
         self.fresh_id.push('+');
         let join = Join {
-            who: self.who.clone(),
+            identity: self.identity.clone(),
             fresh_id: self.fresh_id.clone(),
             takes_id_first: true,
             can_skip_assignment: true,
@@ -195,7 +196,7 @@ impl Client {
     fn failed(&mut self, code: Code) -> Phase {
         match code {
             Code::RebalanceInProgress => {}
-            Code::MemberIdRequired => self.who.member = self.fresh_id.clone(),
+            Code::MemberIdRequired => self.identity.member = self.fresh_id.clone(),
             Code::UnknownMemberId | Code::IllegalGeneration | Code::FencedInstanceId => {
                 assert!(
                     self.may_be_unknown || self.owned.is_empty(),
@@ -204,7 +205,7 @@ impl Client {
                 );
                 self.owned.clear();
                 if code != Code::IllegalGeneration {
-                    self.who.member.clear();
+                    self.identity.member.clear();
                 }
             }
             _ => panic!("{} got {code:?}", self.fresh_id),
@@ -256,23 +257,29 @@ impl Simulation {
         self.started += 1;
         let fresh_id = format!("{}-{kind:?}-{slot}", self.started * 37 % 101);
         let member = if kind == Kind::Consumer { fresh_id.clone() } else { String::new() };
-        let who = Who { member, instance: (slot < STATIC_SLOTS).then(|| slot.to_string()), generation: 0 };
+        let identity = MemberIdentity {
+            member,
+            instance: (slot < STATIC_SLOTS).then(|| slot.to_string()),
+            generation: 0,
+        };
         let (owned, phase) = Default::default();
         self.clients.insert(
             slot,
-            Client { kind, fresh_id, who, owned, phase, sends_all: true, may_be_unknown: false },
+            Client { kind, fresh_id, identity, owned, phase, sends_all: true, may_be_unknown: false },
         );
     }
 
     fn stop(&mut self, slot: usize) {
-        let Some(Client { kind, who, .. }) = self.clients.remove(&slot) else { return };
+        let Some(Client { kind, identity, .. }) = self.clients.remove(&slot) else { return };
         let World { table, name, .. } = &mut self.world;
         // A client that has not joined yet gets an error. A static classic member sends nothing.
         if kind == Kind::Consumer {
-            let who = Who { generation: if who.instance.is_some() { -2 } else { -1 }, ..who };
-            _ = table.consumer_heartbeat(name, Beat { who, ..Beat::default() });
-        } else if who.instance.is_none() {
-            _ = table.leave(name, who);
+            let identity =
+                MemberIdentity { generation: if identity.instance.is_some() { -2 } else { -1 }, ..identity };
+            _ = table
+                .consumer_heartbeat(name, ConsumerHeartbeat { identity, ..ConsumerHeartbeat::default() });
+        } else if identity.instance.is_none() {
+            _ = table.leave(name, identity);
         }
     }
 
@@ -321,7 +328,7 @@ impl Simulation {
                 client.fresh_id
             );
             if client.kind == Kind::Consumer && !client.owned.is_empty() {
-                let outcome = self.world.table.commit(&self.world.name, &client.who, Vec::new());
+                let outcome = self.world.table.commit(&self.world.name, &client.identity, Vec::new());
                 assert!(matches!(outcome, Ok(()) | Err(Code::StaleMemberEpoch)), "{outcome:?}");
             }
         }
@@ -336,7 +343,7 @@ impl Simulation {
         let read: usize = self.clients.values().map(|client| client.owned.len()).sum();
         assert_eq!(read, self.partitions as usize);
         for client in self.clients.values() {
-            assert_eq!(self.world.table.commit(&self.world.name, &client.who, Vec::new()), Ok(()));
+            assert_eq!(self.world.table.commit(&self.world.name, &client.identity, Vec::new()), Ok(()));
         }
         self.world.compact();
         assert_eq!(

@@ -29,7 +29,7 @@ fn members_keep_their_partitions_and_epochs_when_the_coordinator_restarts() {
     let mut world = during_a_revocation();
     world.compact();
     world.fail_over();
-    assert_eq!(world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]), Ok(()));
+    assert_eq!(world.table.commit(&world.name, &identity("a", 1), vec![offset(0, 5, 0)]), Ok(()));
     assert_eq!(world.beat("b", 2, &[]), Ok((2, Some(vec![]))), "a has not released the partition");
     assert_eq!(world.beat("a", 1, &[0, 1]), Ok((1, Some(vec![1]))), "the last response may have been lost");
     assert_eq!(world.beat("a", 1, &[1]), Ok((2, None)));
@@ -43,11 +43,11 @@ fn timeouts_start_again_when_the_coordinator_restarts() {
     world.pass(REBALANCE / 2);
     world.fail_over();
     world.pass(REBALANCE / 2);
-    assert_eq!(world.table.commit(&world.name, &who("a", 1), Vec::new()), Ok(()));
+    assert_eq!(world.table.commit(&world.name, &identity("a", 1), Vec::new()), Ok(()));
     world.pass(REBALANCE / 2);
     assert_eq!(world.beat("b", 2, &[]), Ok((3, Some(vec![0, 1]))));
     world.fail_over();
-    world.pass(consumer::SESSION);
+    world.pass(consumer::SESSION_TIMEOUT);
     world.fail_over();
     assert!(world.table.groups[&world.name].is_empty());
 }
@@ -77,7 +77,7 @@ fn a_deleted_group_leaves_no_record() {
 #[test]
 fn members_are_discarded_once_the_previous_release_has_coordinated_their_group() {
     let mut world = during_a_revocation();
-    world.table.commit(&world.name, &who("a", 1), vec![offset(0, 5, 0)]).unwrap();
+    world.table.commit(&world.name, &identity("a", 1), vec![offset(0, 5, 0)]).unwrap();
     world.store();
     world.log.push((Bytes::from_static(RELEASED_GROUP.0), Some(Bytes::from_static(RELEASED_GROUP.1))));
     world.fail_over();
@@ -114,7 +114,10 @@ fn a_classic_group_with_an_unreadable_assignment_is_not_upgraded_and_not_disturb
 #[test]
 fn a_repeated_pause_and_the_deletion_of_a_missing_offset_store_nothing() {
     let mut world = World::new();
-    let beat = |epoch| Beat { who: Who { instance: Some("i".into()), ..who("a", epoch) }, ..Beat::default() };
+    let beat = |epoch| ConsumerHeartbeat {
+        identity: MemberIdentity { instance: Some("i".into()), ..identity("a", epoch) },
+        ..ConsumerHeartbeat::default()
+    };
     for epoch in [0, -2] {
         world.table.consumer_heartbeat(&world.name, beat(epoch)).unwrap();
     }

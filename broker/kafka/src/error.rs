@@ -10,60 +10,61 @@ use magnetar_proto::kafka::{Code, Text, text};
 
 /// The error code for failures that a retry on this or another broker may fix. It is the only code that all
 /// clients retry for every kind of request.
-pub(super) const TRY_AGAIN: Code = Code::NotLeaderOrFollower;
+pub(super) const RETRIABLE: Code = Code::NotLeaderOrFollower;
 
 /// Maximum length of an error message. A string in Kafka's older encoding is limited to 32 KiB, and a message
 /// may quote the client's input.
 const MESSAGE_BYTES_MAX: usize = 1_000;
 
+/// An error as a Kafka client receives it: an error code and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct KafkaError {
     pub(super) code: Code,
     /// The error message. Some response types have no field for it.
     pub(super) message: String,
 }
 
-impl Refusal {
+impl KafkaError {
     pub(super) fn new(code: Code, message: impl ToString) -> Self {
         let mut message = message.to_string();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Refusal { code, message }
+        KafkaError { code, message }
     }
 
     /// Replaces the generic retriable code with `code`, the retriable code for this kind of request. Other
     /// errors are unchanged.
-    pub(super) fn again_as(self, code: Code) -> Self {
-        if self.code == TRY_AGAIN { Refusal { code, ..self } } else { self }
+    pub(super) fn with_retriable_code(self, code: Code) -> Self {
+        if self.code == RETRIABLE { KafkaError { code, ..self } } else { self }
     }
 }
 
 /// Returns the `error_code` and `error_message` fields of the response for `outcome`.
-pub(super) fn told<T>(outcome: &Result<T, Refusal>) -> (i16, Option<Text>) {
+pub(super) fn error_fields<T>(outcome: &Result<T, KafkaError>) -> (i16, Option<Text>) {
     match outcome {
         Ok(_) => (Code::None.code(), None),
-        Err(refusal) => (refusal.code.code(), Some(text(&refusal.message))),
+        Err(error) => (error.code.code(), Some(text(&error.message))),
     }
 }
 
-impl From<Code> for Refusal {
+impl From<Code> for KafkaError {
     fn from(code: Code) -> Self {
-        Refusal::new(code, code)
+        KafkaError::new(code, code)
     }
 }
 
-impl From<BatchError> for Refusal {
+impl From<BatchError> for KafkaError {
     fn from(error: BatchError) -> Self {
-        Refusal::new(
+        KafkaError::new(
             if error == BatchError::Checksum { Code::CorruptMessage } else { Code::InvalidRecord },
             error,
         )
     }
 }
 
-impl From<TopicError> for Refusal {
+impl From<TopicError> for KafkaError {
     fn from(error: TopicError) -> Self {
         let code = match &error {
-            TopicError::NotReady(_) | TopicError::Metadata(_) | TopicError::InUse(_) => TRY_AGAIN,
+            TopicError::NotReady(_) | TopicError::Metadata(_) | TopicError::InUse(_) => RETRIABLE,
             TopicError::Persistence(_) => Code::KafkaStorageError,
             // Producers back off and retry on this code.
             TopicError::BacklogFull { hold: true, .. } => Code::NotEnoughReplicas,
@@ -82,24 +83,24 @@ impl From<TopicError> for Refusal {
             | TopicError::ConsumerNotFound
             | TopicError::Exists(_) => Code::UnknownServerError,
         };
-        Refusal::new(code, error)
+        KafkaError::new(code, error)
     }
 }
 
-impl From<StoreError> for Refusal {
+impl From<StoreError> for KafkaError {
     fn from(error: StoreError) -> Self {
         let code = match &error {
             StoreError::NotFound(_) => Code::UnknownTopicOrPartition,
             StoreError::Exists(_) => Code::TopicAlreadyExists,
             StoreError::Invalid(_) | StoreError::NotEmpty(_) | StoreError::Schema(_) => Code::PolicyViolation,
-            StoreError::Contended(_) | StoreError::Metadata(_) | StoreError::Unplaced(_) => TRY_AGAIN,
+            StoreError::Contended(_) | StoreError::Metadata(_) | StoreError::Unplaced(_) => RETRIABLE,
             StoreError::Corrupt { .. } => Code::UnknownServerError,
         };
-        Refusal::new(code, error)
+        KafkaError::new(code, error)
     }
 }
 
-impl From<LoadError> for Refusal {
+impl From<LoadError> for KafkaError {
     fn from(error: LoadError) -> Self {
         let code = match error {
             LoadError::Store(error) => return error.into(),
@@ -108,39 +109,41 @@ impl From<LoadError> for Refusal {
             LoadError::UnknownNamespace(_) | LoadError::NotFound(_) | LoadError::NoSuchPartition { .. } => {
                 Code::UnknownTopicOrPartition
             }
-            LoadError::Partitioned(_) | LoadError::NotServed(_) | LoadError::ShuttingDown => TRY_AGAIN,
+            LoadError::Partitioned(_) | LoadError::NotServed(_) | LoadError::ShuttingDown => RETRIABLE,
         };
-        Refusal::new(code, error)
+        KafkaError::new(code, error)
     }
 }
 
-impl From<ClientError> for Refusal {
+impl From<ClientError> for KafkaError {
     fn from(error: ClientError) -> Self {
         let code = match error {
             ClientError::Load(error) => return error.into(),
             ClientError::Store(error) => return error.into(),
             ClientError::Topic(error) => return error.into(),
             ClientError::SchemaRequired | ClientError::UnknownSchema => Code::PolicyViolation,
-            ClientError::Detached | ClientError::Unreachable { .. } => TRY_AGAIN,
+            ClientError::Detached | ClientError::Unreachable { .. } => RETRIABLE,
             ClientError::TooLarge { .. } => Code::MessageTooLarge,
             ClientError::Timeout(_) => Code::RequestTimedOut,
         };
-        Refusal::new(code, error)
+        KafkaError::new(code, error)
     }
 }
 
-impl From<ChangeError> for Refusal {
+impl From<ChangeError> for KafkaError {
     fn from(error: ChangeError) -> Self {
         match error {
             ChangeError::Here(error) => error.into(),
-            ChangeError::Unreachable(_) => Refusal::new(TRY_AGAIN, error),
-            ChangeError::Refused(_) | ChangeError::Stats(_) => Refusal::new(Code::UnknownServerError, error),
+            ChangeError::Unreachable(_) => KafkaError::new(RETRIABLE, error),
+            ChangeError::Refused(_) | ChangeError::Stats(_) => {
+                KafkaError::new(Code::UnknownServerError, error)
+            }
         }
     }
 }
 
-impl From<ListError> for Refusal {
+impl From<ListError> for KafkaError {
     fn from(error: ListError) -> Self {
-        Refusal::new(TRY_AGAIN, error)
+        KafkaError::new(RETRIABLE, error)
     }
 }

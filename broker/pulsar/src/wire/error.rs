@@ -10,23 +10,24 @@ use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
+/// An error as a Pulsar client receives it: an error code and a message.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Refusal {
+pub(crate) struct PulsarError {
     pub(crate) code: ServerError,
     pub(crate) message: String,
 }
 
-impl Refusal {
+impl PulsarError {
     pub(crate) fn new(code: ServerError, message: impl Into<String>) -> Self {
-        Refusal { code, message: message.into() }
+        PulsarError { code, message: message.into() }
     }
 
     pub(crate) fn not_allowed(message: impl Into<String>) -> Self {
-        Refusal::new(ServerError::NotAllowedError, message)
+        PulsarError::new(ServerError::NotAllowedError, message)
     }
 
     pub(crate) fn not_ready(message: impl Into<String>) -> Self {
-        Refusal::new(ServerError::ServiceNotReady, message)
+        PulsarError::new(ServerError::ServiceNotReady, message)
     }
 
     pub(crate) fn into_command(self, request_id: u64) -> api::CommandError {
@@ -34,25 +35,25 @@ impl Refusal {
     }
 }
 
-impl From<TopicError> for Refusal {
+impl From<TopicError> for PulsarError {
     fn from(error: TopicError) -> Self {
-        Refusal::new(error.server_error(), error.to_string())
+        PulsarError::new(error.server_error(), error.to_string())
     }
 }
 
-impl From<LoadError> for Refusal {
+impl From<LoadError> for PulsarError {
     fn from(error: LoadError) -> Self {
-        Refusal::new(error.server_error(), error.to_string())
+        PulsarError::new(error.server_error(), error.to_string())
     }
 }
 
-impl From<StoreError> for Refusal {
+impl From<StoreError> for PulsarError {
     fn from(error: StoreError) -> Self {
-        Refusal::new(error.server_error(), error.to_string())
+        PulsarError::new(error.server_error(), error.to_string())
     }
 }
 
-impl From<ClientError> for Refusal {
+impl From<ClientError> for PulsarError {
     fn from(error: ClientError) -> Self {
         let code = match error {
             ClientError::Load(error) => return error.into(),
@@ -64,53 +65,53 @@ impl From<ClientError> for Refusal {
                 ServerError::ServiceNotReady
             }
         };
-        Refusal::new(code, error.to_string())
+        PulsarError::new(code, error.to_string())
     }
 }
 
-impl From<InvalidName> for Refusal {
+impl From<InvalidName> for PulsarError {
     fn from(error: InvalidName) -> Self {
-        Refusal::new(ServerError::InvalidTopicName, error.to_string())
+        PulsarError::new(ServerError::InvalidTopicName, error.to_string())
     }
 }
 
-impl From<Rejected> for Refusal {
+impl From<Rejected> for PulsarError {
     fn from(error: Rejected) -> Self {
         match error {
-            Rejected::Unavailable(_) => Refusal::not_ready(error.to_string()),
+            Rejected::Unavailable(_) => PulsarError::not_ready(error.to_string()),
             Rejected::Missing(_) | Rejected::Invalid(_) => {
-                Refusal::new(ServerError::AuthenticationError, error.to_string())
+                PulsarError::new(ServerError::AuthenticationError, error.to_string())
             }
         }
     }
 }
 
-impl From<Denied> for Refusal {
+impl From<Denied> for PulsarError {
     fn from(error: Denied) -> Self {
         match error {
-            Denied::Forbidden { .. } => Refusal::new(ServerError::AuthorizationError, error.to_string()),
+            Denied::Forbidden { .. } => PulsarError::new(ServerError::AuthorizationError, error.to_string()),
             Denied::Unknown(error) => error.into(),
         }
     }
 }
 
-impl From<ListError> for Refusal {
+impl From<ListError> for PulsarError {
     fn from(error: ListError) -> Self {
         match error {
-            ListError::Busy => Refusal::new(ServerError::TooManyRequests, error.to_string()),
+            ListError::Busy => PulsarError::new(ServerError::TooManyRequests, error.to_string()),
             ListError::Store(error) => error.into(),
         }
     }
 }
 
-impl From<ChangeError> for Refusal {
+impl From<ChangeError> for PulsarError {
     fn from(error: ChangeError) -> Self {
         match error {
             ChangeError::Here(error) => error.into(),
-            ChangeError::Refused(ref into_command) if matches!(into_command.status, 405 | 412) => {
-                Refusal::not_allowed(error.to_string())
+            ChangeError::Refused(ref response) if matches!(response.status, 405 | 412) => {
+                PulsarError::not_allowed(error.to_string())
             }
-            _ => Refusal::not_ready(error.to_string()),
+            _ => PulsarError::not_ready(error.to_string()),
         }
     }
 }
