@@ -166,7 +166,8 @@ impl Authentication {
     }
 
     async fn on_message(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), LoginError> {
-        self.login(mechanism.read(message).map_err(LoginError::Rejected)?).await
+        let login = mechanism.read(message).map_err(|error| LoginError::Rejected(error.to_string()))?;
+        self.login(login).await
     }
 
     /// Logs the client in or, if it already has a session, renews the session's credentials.

@@ -21,29 +21,36 @@ pub(super) struct SaslLogin {
     pub(super) namespace: Option<NamespaceName>,
 }
 
+/// The reason why a SASL message cannot be parsed. It never quotes the message, which may contain a password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InvalidSaslMessage {
+    #[error("the SASL message is not UTF-8")]
+    NotUtf8,
+    #[error("a SASL PLAIN message must contain a user name and a password")]
+    MissingPassword,
+    #[error("a SASL OAUTHBEARER message must contain a token")]
+    MissingToken,
+    #[error("the namespace in the SASL message must have the form tenant/namespace")]
+    Namespace,
+}
+
 impl Mechanism {
-    pub(super) fn read(self, message: &[u8]) -> Result<SaslLogin, String> {
-        let message = std::str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
+    pub(super) fn read(self, message: &[u8]) -> Result<SaslLogin, InvalidSaslMessage> {
+        let message = std::str::from_utf8(message).map_err(|_| InvalidSaslMessage::NotUtf8)?;
         let (credentials, namespace) = match self {
-            Mechanism::Plain => {
-                plain(message).ok_or("a SASL PLAIN message must contain a user name and a password")?
-            }
+            Mechanism::Plain => plain(message).ok_or(InvalidSaslMessage::MissingPassword)?,
             Mechanism::OauthBearer => {
                 let field = |name| message.split('\x01').find_map(|pair: &str| pair.strip_prefix(name));
                 let token = field("auth=")
                     .and_then(|value| value.split_once(' '))
-                    .ok_or("a SASL OAUTHBEARER message must contain a token")?
+                    .ok_or(InvalidSaslMessage::MissingToken)?
                     .1;
                 (Credentials::Token(token.trim().into()), field("namespace="))
             }
         };
         // The error does not quote the input, because the client may have put a password in this field.
-        let namespace = namespace
-            .map(|name| {
-                name.parse()
-                    .map_err(|_| "the namespace in the SASL message must have the form tenant/namespace")
-            })
-            .transpose()?;
+        let namespace =
+            namespace.map(|name| name.parse().map_err(|_| InvalidSaslMessage::Namespace)).transpose()?;
         Ok(SaslLogin { credentials, namespace })
     }
 }

@@ -10,6 +10,7 @@ use prost_reflect::MessageDescriptor;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::error::EncodeError;
 use super::{avro, key_value, protobuf_json};
 
 /// Maximum size of the JSON for one payload. A few bytes of input can declare a practically endless list.
@@ -135,30 +136,36 @@ impl Codec {
     }
 
     /// Encodes edited text as a payload. `shown` is the format in which the original payload was shown.
-    pub fn parse(&self, text: &str, shown: Format) -> Result<Vec<u8>, String> {
-        let json = || serde_json::from_str::<Value>(text).map_err(|error| format!("it is no JSON: {error}"));
+    pub fn parse(&self, text: &str, shown: Format) -> Result<Vec<u8>, EncodeError> {
+        let json = || serde_json::from_str::<Value>(text).map_err(EncodeError::Json);
         match &self.0 {
-            _ if shown == Format::Hex => {
-                from_hex(text).ok_or_else(|| "the original is shown in hex, and this is none".into())
-            }
+            _ if shown == Format::Hex => from_hex(text).ok_or(EncodeError::NotHex),
             Kind::Bytes => Ok(text.into()),
             Kind::Json => json().map(|_| text.into()),
-            Kind::Bool => Ok(vec![json()?.as_bool().ok_or("true or false is expected")?.into()]),
+            Kind::Bool => {
+                Ok(vec![json()?.as_bool().ok_or_else(|| EncodeError::expected("true or false"))?.into()])
+            }
             Kind::Integer(bytes) => {
                 let number = json()?.as_i64().filter(|number| matches!(number >> (8 * bytes - 1), 0 | -1));
-                let number =
-                    number.ok_or_else(|| format!("a whole number of {} bits is expected", 8 * bytes))?;
+                let number = number
+                    .ok_or_else(|| EncodeError::expected(format!("an integer of {} bits", 8 * bytes)))?;
                 Ok(number.to_be_bytes()[8 - bytes..].into())
             }
-            Kind::Float => {
-                Ok(text.trim().parse::<f32>().or(Err("a number is expected"))?.to_be_bytes().into())
-            }
-            Kind::Double => {
-                Ok(text.trim().parse::<f64>().or(Err("a number is expected"))?.to_be_bytes().into())
-            }
+            Kind::Float => Ok(text
+                .trim()
+                .parse::<f32>()
+                .map_err(|_| EncodeError::expected("a number"))?
+                .to_be_bytes()
+                .into()),
+            Kind::Double => Ok(text
+                .trim()
+                .parse::<f64>()
+                .map_err(|_| EncodeError::expected("a number"))?
+                .to_be_bytes()
+                .into()),
             Kind::Avro(schema) => avro::from_json(schema, &json()?),
             Kind::Protobuf(of) => protobuf_json::from_json(of, &json()?),
-            Kind::Pair(_) => Err("a payload of key and value cannot be written from text".into()),
+            Kind::Pair(_) => Err(EncodeError::KeyValue),
         }
     }
 }
@@ -209,7 +216,7 @@ mod tests {
         ] {
             let (codec, bytes) = (codec(of, schema), from_hex(bytes).unwrap());
             let (format, shown) = codec.show(&bytes, &mut 0);
-            assert_eq!((&*shown, codec.parse(text, format)), (text, Ok(bytes.clone())));
+            assert_eq!((&*shown, codec.parse(text, format).unwrap()), (text, bytes.clone()));
         }
     }
 
@@ -230,9 +237,9 @@ mod tests {
         for (of, text, reason) in [
             (Type::Avro, r#"{"next":{"next":1}}"#, "field next: field next: an object is expected"),
             (Type::Avro, r#"{"nxt":null}"#, "field next is missing"),
-            (Type::Int8, "128", "a whole number of 8 bits is expected"),
+            (Type::Int8, "128", "an integer of 8 bits is expected"),
         ] {
-            assert_eq!(codec(of, LIST).parse(text, Format::Decoded), Err(reason.into()));
+            assert_eq!(codec(of, LIST).parse(text, Format::Decoded).unwrap_err().to_string(), reason);
         }
     }
 }

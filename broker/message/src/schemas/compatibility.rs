@@ -3,6 +3,7 @@
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::schema::Type;
 
+use super::error::{DefinitionError, Mismatch};
 use super::strategy::Strategy;
 use super::{avro, key_value, protobuf};
 
@@ -19,8 +20,8 @@ pub struct Incompatible {
 }
 
 impl Incompatible {
-    pub(super) fn invalid(reason: String) -> Self {
-        Incompatible { version: 0, strategy: "", reason }
+    pub(super) fn invalid(error: DefinitionError) -> Self {
+        Incompatible { version: 0, strategy: "", reason: error.to_string() }
     }
 
     /// Returns whether the schema is invalid in itself, regardless of the topic's other schemas.
@@ -35,7 +36,7 @@ impl std::fmt::Display for Incompatible {
         if self.is_invalid() {
             write!(f, "the schema definition is not valid: {reason}")
         } else {
-            write!(f, "the schema does not follow version {version} ({strategy}): {reason}")
+            write!(f, "the schema is incompatible with version {version} ({strategy}): {reason}")
         }
     }
 }
@@ -59,10 +60,14 @@ pub fn check(
     for (version, old) in against.take(if strategy.is_transitive() { usize::MAX } else { 1 }) {
         let verdict = match strategy {
             Strategy::AlwaysCompatible => Ok(()),
-            Strategy::AlwaysIncompatible => Err("nothing may follow the first schema".to_owned()),
+            Strategy::AlwaysIncompatible => Err(Mismatch::ChangeForbidden),
             _ => pairwise(strategy, old, new),
         };
-        let incompatible = |reason| Incompatible { version: *version, strategy: strategy.name(), reason };
+        let incompatible = |mismatch: Mismatch| Incompatible {
+            version: *version,
+            strategy: strategy.name(),
+            reason: mismatch.to_string(),
+        };
         verdict.map_err(incompatible)?;
     }
     Ok(())
@@ -84,21 +89,20 @@ pub fn check_consumer(
     check(strategy, versions, reader)
 }
 
-fn pairwise(strategy: Strategy, old: &api::Schema, new: &api::Schema) -> Result<(), String> {
+fn pairwise(strategy: Strategy, old: &api::Schema, new: &api::Schema) -> Result<(), Mismatch> {
     if strategy.reads_backward() {
         can_read(new, old)?;
     }
     if strategy.reads_forward() {
-        can_read(old, new)
-            .map_err(|reason| format!("the earlier schema cannot read the new one: {reason}"))?;
+        can_read(old, new).map_err(|mismatch| Mismatch::Forward(Box::new(mismatch)))?;
     }
     Ok(())
 }
 
 /// Checks that data written with `writer` can be read with `reader`.
-fn can_read(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
+fn can_read(reader: &api::Schema, writer: &api::Schema) -> Result<(), Mismatch> {
     if reader.r#type != writer.r#type {
-        return Err(format!("type {:?} is not {:?}", reader.r#type(), writer.r#type()));
+        return Err(Mismatch::SchemaType { reader: reader.r#type(), writer: writer.r#type() });
     }
     match reader.r#type() {
         Type::Json => json(reader, writer),
@@ -107,7 +111,7 @@ fn can_read(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
         Type::KeyValue => {
             let (reader, writer) = (pair(reader)?, pair(writer)?);
             for (part, (reader, writer)) in ["key", "value"].iter().zip(reader.iter().zip(&writer)) {
-                can_read(reader, writer).map_err(|reason| format!("{part}: {reason}"))?;
+                can_read(reader, writer).map_err(|mismatch| mismatch.within(*part))?;
             }
             Ok(())
         }
@@ -116,23 +120,21 @@ fn can_read(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
     }
 }
 
-fn parse(schema: &api::Schema) -> Result<avro::Schema, String> {
+fn parse(schema: &api::Schema) -> Result<avro::Schema, DefinitionError> {
     avro::Schema::parse(&schema.schema_data)
-        .map_err(|reason| format!("a schema cannot be understood: {reason}"))
 }
 
-fn native(schema: &api::Schema) -> Result<protobuf::Schema, String> {
+fn native(schema: &api::Schema) -> Result<protobuf::Schema, DefinitionError> {
     protobuf::Schema::parse(&schema.schema_data)
-        .map_err(|reason| format!("a schema cannot be understood: {reason}"))
 }
 
-fn pair(schema: &api::Schema) -> Result<[api::Schema; 2], String> {
-    key_value::halves(schema).ok_or_else(|| "a schema is no pair of key and value".to_owned())
+fn pair(schema: &api::Schema) -> Result<[api::Schema; 2], DefinitionError> {
+    key_value::halves(schema).ok_or(DefinitionError::NotAPair)
 }
 
 /// Checks that two JSON schemas are compatible. Current clients use Avro's schema syntax. Very old clients
 /// use JSON Schema, which has too little information for a comparison and is always accepted.
-fn json(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
+fn json(reader: &api::Schema, writer: &api::Schema) -> Result<(), Mismatch> {
     let is_json =
         |schema: &api::Schema| serde_json::from_slice::<serde_json::Value>(&schema.schema_data).is_ok();
     match (avro::Schema::parse(&reader.schema_data), avro::Schema::parse(&writer.schema_data)) {
@@ -142,7 +144,7 @@ fn json(reader: &api::Schema, writer: &api::Schema) -> Result<(), String> {
         // accepted.
         (Ok(_), Err(_)) if is_json(writer) => Ok(()),
         (Err(_), Ok(_)) if is_json(reader) => Ok(()),
-        (Err(reason), _) | (_, Err(reason)) => Err(format!("a schema cannot be understood: {reason}")),
+        (Err(error), _) | (_, Err(error)) => Err(error.into()),
     }
 }
 
@@ -216,7 +218,7 @@ mod tests {
         let other = check(Strategy::Full, &[(3, &text)], &schema(Type::Int32, ""));
         assert_eq!(
             other.unwrap_err().to_string(),
-            "the schema does not follow version 3 (FULL): type Int32 is not String"
+            "the schema is incompatible with version 3 (FULL): schema type Int32 cannot read schema type String"
         );
     }
 

@@ -8,6 +8,7 @@
 mod avro;
 mod codec;
 mod compatibility;
+mod error;
 mod key_value;
 mod protobuf;
 mod protobuf_json;
@@ -18,6 +19,7 @@ mod validation;
 
 pub use codec::{Codec, Format};
 pub use compatibility::{Incompatible, check, check_consumer, is_of_bytes};
+pub use error::EncodeError;
 pub use same::{fingerprints, version_of};
 pub use strategy::{Rule, Strategy};
 pub use validation::validate;

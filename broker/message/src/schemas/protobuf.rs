@@ -8,13 +8,13 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use serde_json::Value;
 
+use super::error::{DefinitionError, Mismatch};
+
 const NAME_BYTES_MAX: usize = 1 << 10;
 /// Maximum memory for the full names in one schema. Allows about 40,000 messages, fields and enum values.
 const NAMES_BYTES_MAX: u64 = 8 << 20;
 /// The approximate memory of one message, field or enum value, excluding its name.
 const MEMBER_BYTES: u64 = 128;
-
-const TOO_LARGE: &str = "the descriptors have too many or too long names";
 
 /// A parsed PROTOBUF_NATIVE schema: the root message's name, and all messages by full name.
 pub(super) struct Schema {
@@ -24,7 +24,7 @@ pub(super) struct Schema {
 
 impl Schema {
     /// Parses Pulsar's JSON wrapper and the base64 `FileDescriptorSet` in it.
-    pub(super) fn parse(data: &[u8]) -> Result<Schema, String> {
+    pub(super) fn parse(data: &[u8]) -> Result<Schema, DefinitionError> {
         let (root, set) = descriptors(data)?;
         let mut messages = BTreeMap::new();
         for file in set.file {
@@ -32,29 +32,30 @@ impl Schema {
         }
         match messages.contains_key(&root) {
             true => Ok(Schema { root, messages }),
-            false => Err(format!("message {root} is not among the descriptors")),
+            false => Err(DefinitionError::UndefinedRoot(root)),
         }
     }
 
     /// Checks that the schema is well-formed. A schema whose only fault is being too large for
     /// [`Self::parse`] is accepted.
-    pub(super) fn check(data: &[u8]) -> Result<(), String> {
+    pub(super) fn check(data: &[u8]) -> Result<(), DefinitionError> {
         match Schema::parse(data) {
-            Err(reason) if reason != TOO_LARGE => Err(reason),
-            _ => Ok(()),
+            Ok(_) | Err(DefinitionError::DescriptorsTooLarge) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }
 
 /// Decodes a PROTOBUF_NATIVE schema into the name of its root message and its file descriptors.
-pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), String> {
-    let json: Value = serde_json::from_slice(data).map_err(|error| format!("not JSON: {error}"))?;
+pub(super) fn descriptors(data: &[u8]) -> Result<(String, FileDescriptorSet), DefinitionError> {
+    let json: Value = serde_json::from_slice(data)?;
     let text =
-        |name: &str| json.get(name).and_then(Value::as_str).ok_or_else(|| format!("\"{name}\" is missing"));
+        |name: &'static str| json.get(name).and_then(Value::as_str).ok_or(DefinitionError::Missing(name));
     let root = text("rootMessageTypeName")?.to_owned();
-    let set = decode_base64(text("fileDescriptorSet")?.as_bytes()).ok_or("the descriptors are no base64")?;
-    let set = FileDescriptorSet::decode(set).map_err(|error| format!("the descriptors: {error}"))?;
-    if names_fit_limit(&set) { Ok((root, set)) } else { Err(TOO_LARGE.into()) }
+    let set = decode_base64(text("fileDescriptorSet")?.as_bytes())
+        .ok_or(DefinitionError::Malformed("\"fileDescriptorSet\" must be base64"))?;
+    let set = FileDescriptorSet::decode(set)?;
+    if names_fit_limit(&set) { Ok((root, set)) } else { Err(DefinitionError::DescriptorsTooLarge) }
 }
 
 /// Returns whether the full names of all types and fields fit the memory limit. Each full name repeats the
@@ -89,35 +90,36 @@ fn collect(scope: &str, messages: Vec<DescriptorProto>, into: &mut BTreeMap<Stri
 }
 
 /// Checks that messages written with `writer` can be read with `reader`.
-pub(super) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), String> {
+pub(super) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), Mismatch> {
     if reader.root != writer.root {
-        return Err(format!("the root message is {} instead of {}", reader.root, writer.root));
+        return Err(Mismatch::RootMessage { reader: reader.root.clone(), writer: writer.root.clone() });
     }
     for (name, read) in &reader.messages {
         let Some(written) = writer.messages.get(name) else { continue };
         for field in &read.field {
             let other = written.field.iter().find(|other| other.number == field.number);
-            check_field(field, other).map_err(|reason| format!("{name}.{}: {reason}", field.name()))?;
+            check_field(field, other)
+                .map_err(|mismatch| mismatch.within(format!("{name}.{}", field.name())))?;
         }
     }
     Ok(())
 }
 
-fn check_field(read: &FieldDescriptorProto, written: Option<&FieldDescriptorProto>) -> Result<(), String> {
+fn check_field(read: &FieldDescriptorProto, written: Option<&FieldDescriptorProto>) -> Result<(), Mismatch> {
     let Some(written) = written else {
         return match read.label() == Label::Required {
-            true => Err("it is required and was not written".into()),
+            true => Err(Mismatch::RequiredMissing),
             false => Ok(()),
         };
     };
     if encoding(read) != encoding(written) {
-        return Err(format!("number {} had another type", read.number()));
+        return Err(Mismatch::FieldType(read.number()));
     }
     if read.label() == Label::Required && written.label() != Label::Required {
-        return Err("it is required and could be left out before".into());
+        return Err(Mismatch::RequiredOptional);
     }
     if (read.label() == Label::Repeated) != (written.label() == Label::Repeated) {
-        return Err("a list is no single value".into());
+        return Err(Mismatch::Repeated);
     }
     Ok(())
 }
@@ -164,16 +166,16 @@ mod tests {
         let base = || schema("p.M", vec![field("a", 1, Int32, Optional), field("b", 2, String, Optional)]);
         let reads = |fields| can_read(&schema("p.M", fields), &base());
         let renamed = field("renamed", 2, Bytes, Optional);
-        assert_eq!(
-            reads(vec![field("a", 1, Int64, Optional), renamed, field("c", 3, Message, Repeated)]),
-            Ok(())
-        );
-        assert_eq!(reads(vec![]), Ok(()));
+        reads(vec![field("a", 1, Int64, Optional), renamed, field("c", 3, Message, Repeated)]).unwrap();
+        reads(vec![]).unwrap();
         let other = reads(vec![field("a", 1, Sint32, Optional)]);
-        assert_eq!(other.unwrap_err(), "p.M.a: number 1 had another type");
-        assert!(reads(vec![field("a", 1, Int32, Repeated)]).unwrap_err().contains("a list"));
-        assert!(reads(vec![field("c", 3, Int32, Required)]).unwrap_err().contains("required"));
-        assert!(can_read(&schema("p.N", vec![]), &base()).unwrap_err().contains("root"));
+        assert_eq!(
+            other.unwrap_err().to_string(),
+            "p.M.a: field number 1 has an incompatible type in the writer's schema"
+        );
+        assert!(reads(vec![field("a", 1, Int32, Repeated)]).unwrap_err().to_string().contains("repeated"));
+        assert!(reads(vec![field("c", 3, Int32, Required)]).unwrap_err().to_string().contains("required"));
+        assert!(can_read(&schema("p.N", vec![]), &base()).unwrap_err().to_string().contains("root"));
     }
 
     /// Parses a schema as clients send it: Pulsar's JSON wrapper around the file descriptors. The descriptors
@@ -188,7 +190,7 @@ mod tests {
         let schema = parse("p.Out").expect("a schema");
         assert_eq!(schema.messages.keys().collect::<Vec<_>>(), ["p.Out", "p.Out.In"]);
         assert_eq!(schema.messages["p.Out"].field, [field("a", 1, Type::Int32, Label::Optional)]);
-        assert_eq!(can_read(&schema, &schema), Ok(()));
+        can_read(&schema, &schema).unwrap();
         assert!(parse("p.Other").is_err());
     }
 }

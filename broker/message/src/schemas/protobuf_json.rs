@@ -10,6 +10,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 use serde_json::Value;
 
+use super::error::EncodeError;
 use super::protobuf::descriptors;
 use super::protobuf_pool::pool;
 
@@ -72,10 +73,10 @@ fn is_known(message: &DynamicMessage) -> bool {
         })
 }
 
-pub(super) fn from_json(of: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, String> {
+pub(super) fn from_json(of: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, EncodeError> {
     DynamicMessage::deserialize(of.clone(), value)
         .map(|message| message.encode_to_vec())
-        .map_err(|error| error.to_string())
+        .map_err(EncodeError::Protobuf)
 }
 
 /// A JSON formatter that limits the nesting depth. An `Any` is decoded while it is written, which bypasses

@@ -6,6 +6,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::compatibility::Incompatible;
+use super::error::DefinitionError;
 use super::{avro, key_value, protobuf};
 
 /// Maximum nesting depth of a schema's JSON. Java's JSON parser stops at this depth, so Java clients could
@@ -20,7 +21,7 @@ pub fn validate(schema: &api::Schema) -> Result<(), Incompatible> {
     check(schema).map_err(Incompatible::invalid)
 }
 
-fn check(schema: &api::Schema) -> Result<(), String> {
+fn check(schema: &api::Schema) -> Result<(), DefinitionError> {
     let data = &schema.schema_data[..];
     match schema.r#type() {
         Type::Avro | Type::Protobuf => check_json(data, avro::Schema::check),
@@ -30,26 +31,28 @@ fn check(schema: &api::Schema) -> Result<(), String> {
         }
         Type::ProtobufNative => check_json(data, protobuf::Schema::check),
         Type::KeyValue => {
-            let [key, value] =
-                key_value::halves(schema).ok_or("it is not a pair of a key and a value schema")?;
-            check(&key).map_err(|reason| format!("key: {reason}"))?;
-            check(&value).map_err(|reason| format!("value: {reason}"))
+            let [key, value] = key_value::halves(schema).ok_or(DefinitionError::NotAPair)?;
+            check(&key).map_err(|error| DefinitionError::InPart { part: "key", error: Box::new(error) })?;
+            check(&value).map_err(|error| DefinitionError::InPart { part: "value", error: Box::new(error) })
         }
         // The data of these types is never parsed as a definition.
         Type::None | Type::AutoConsume | Type::External => Ok(()),
         // The Python client sends a missing definition as JSON `null`.
         _ if matches!(data, b"" | b"null") => Ok(()),
-        primitive => Err(format!("type {primitive:?} takes no definition")),
+        primitive => Err(DefinitionError::UnexpectedDefinition(primitive)),
     }
 }
 
-fn check_json(data: &[u8], parse: impl FnOnce(&[u8]) -> Result<(), String>) -> Result<(), String> {
+fn check_json(
+    data: &[u8],
+    parse: impl FnOnce(&[u8]) -> Result<(), DefinitionError>,
+) -> Result<(), DefinitionError> {
     match depth(data) {
         ..PARSER_DEPTH => parse(data),
         PARSER_DEPTH..=DEPTH_MAX => {
-            serde_json::from_slice::<IgnoredAny>(data).map(drop).map_err(|error| format!("not JSON: {error}"))
+            serde_json::from_slice::<IgnoredAny>(data).map(drop).map_err(DefinitionError::Json)
         }
-        depth => Err(format!("its JSON is nested {depth} levels deep, and the limit is {DEPTH_MAX}")),
+        depth => Err(DefinitionError::TooDeep { depth, max: DEPTH_MAX }),
     }
 }
 

@@ -35,7 +35,7 @@ use crate::auth::guard::Guard;
 use crate::connection::commands::{Route, route};
 use crate::connection::context::Context;
 use crate::connection::keepalive::{KeepAlive, Tick};
-use crate::messaging::producer::SendAction;
+use crate::messaging::producer::{SendAction, Violation};
 use crate::outbound::slow_clients::SlowClients;
 use crate::outbound::writer::write_frames;
 
@@ -75,6 +75,12 @@ enum CloseReason {
 impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
         CloseReason::Disconnected(error.to_string())
+    }
+}
+
+impl From<Violation> for CloseReason {
+    fn from(violation: Violation) -> Self {
+        CloseReason::Violation(violation.to_string())
     }
 }
 
@@ -364,7 +370,7 @@ impl Reader {
     ) -> Result<(), CloseReason> {
         let message = message
             .ok_or_else(|| CloseReason::Violation("the client sent SEND without a message".to_owned()))?;
-        let topic = match self.context.check_send(&send, &message).map_err(CloseReason::Violation)? {
+        let topic = match self.context.check_send(&send, &message)? {
             SendAction::To(topic) => topic,
             SendAction::Done => return Ok(()),
         };

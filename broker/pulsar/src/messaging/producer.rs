@@ -16,7 +16,13 @@ use crate::connection::context::{Context, RequestPermit, properties};
 use crate::wire::error::PulsarError;
 
 /// A protocol violation by the client, after which the connection must be closed.
-pub(crate) type Violation = String;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Violation {
+    #[error("the client sent SEND before producer {0} was created")]
+    PendingProducer(u64),
+    #[error("the client sent SEND for unknown producer {0}")]
+    UnknownProducer(u64),
+}
 
 /// The action to take for a validated SEND.
 pub(crate) enum SendAction {
@@ -110,12 +116,12 @@ impl Context {
         let topic = match self.sessions.find(Kind::Producer, send.producer_id) {
             SessionState::Ready(topic) => topic,
             SessionState::Creating => {
-                return Err(format!("SEND before producer {} was answered", send.producer_id));
+                return Err(Violation::PendingProducer(send.producer_id));
             }
             // In the Java client a send can race with the close, and the client then fails that send itself.
             // Closing the connection would make its other producers send duplicates.
             SessionState::Closed => return Ok(SendAction::Done),
-            SessionState::Unknown => return Err(format!("SEND for unknown producer {}", send.producer_id)),
+            SessionState::Unknown => return Err(Violation::UnknownProducer(send.producer_id)),
         };
         let error = if let Err(mismatch) = entry::verify_checksum(message) {
             tracing::warn!(

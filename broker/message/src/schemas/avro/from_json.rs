@@ -6,13 +6,14 @@ use serde_json::{Map, Value};
 
 use super::parse::{Field, Id, Primitive, Schema, Type};
 use super::to_json::DEPTH_MAX;
+use crate::schemas::error::EncodeError;
 
 /// Maximum work for one value, counted as nested values plus the bytes of their strings and names. A schema
 /// may have thousands of symbols or branches to search for each value.
 const WORK_MAX: usize = 4_000_000;
 
 /// Encodes a JSON value with an Avro schema. The error names the field that does not match the schema.
-pub(in crate::schemas) fn from_json(schema: &Schema, value: &Value) -> Result<Vec<u8>, String> {
+pub(in crate::schemas) fn from_json(schema: &Schema, value: &Value) -> Result<Vec<u8>, EncodeError> {
     let mut writer = Writer { schema, out: Vec::new(), work: 0 };
     writer.value(schema.root, value, DEPTH_MAX)?;
     Ok(writer.out)
@@ -25,23 +26,24 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn value(&mut self, of: Id, value: &Value, depth: u32) -> Result<(), String> {
+    fn value(&mut self, of: Id, value: &Value, depth: u32) -> Result<(), EncodeError> {
         self.work += 1 + value.as_str().map_or(0, str::len);
-        let depth =
-            depth.checked_sub(1).filter(|_| self.work < WORK_MAX).ok_or("it is too large or too deep")?;
+        let depth = depth.checked_sub(1).filter(|_| self.work < WORK_MAX).ok_or(EncodeError::TooLarge)?;
         match (self.schema.get(of), value) {
             (Type::Primitive(primitive), _) => {
-                let wrong = || format!("a value of type {primitive:?} is expected").to_lowercase();
+                let wrong = || EncodeError::expected(format!("a value of type {primitive:?}").to_lowercase());
                 self.primitive(*primitive, value).ok_or_else(wrong)?;
             }
             (Type::Enum(_, symbols), _) => {
                 self.work += symbols.len();
                 let index = symbols.iter().position(|symbol| value == symbol);
-                self.long(index.ok_or("a symbol of its enum is expected")? as i64);
+                self.long(index.ok_or_else(|| EncodeError::expected("a symbol of the enum"))? as i64);
             }
             (Type::Fixed { size, .. }, _) => {
                 let bytes = value.as_str().and_then(from_hex).filter(|bytes| bytes.len() as u64 == *size);
-                self.out.extend(bytes.ok_or_else(|| format!("{size} bytes in hex are expected"))?);
+                self.out.extend(
+                    bytes.ok_or_else(|| EncodeError::expected(format!("a hex string of {size} bytes")))?,
+                );
             }
             (Type::Union(branches), _) => self.union(branches, value, depth)?,
             (Type::Array(of), Value::Array(items)) => {
@@ -51,13 +53,13 @@ impl Writer<'_> {
                 self.block(*of, items.iter().map(|(key, item)| (Some(key), item)), depth)?
             }
             (Type::Record { fields, .. }, Value::Object(values)) => self.record(fields, values, depth)?,
-            (Type::Array(_), _) => return Err("a list is expected".into()),
-            (Type::Map(_) | Type::Record { .. }, _) => return Err("an object is expected".into()),
+            (Type::Array(_), _) => return Err(EncodeError::expected("a list")),
+            (Type::Map(_) | Type::Record { .. }, _) => return Err(EncodeError::expected("an object")),
         }
         Ok(())
     }
 
-    fn union(&mut self, branches: &[Id], value: &Value, depth: u32) -> Result<(), String> {
+    fn union(&mut self, branches: &[Id], value: &Value, depth: u32) -> Result<(), EncodeError> {
         let (schema, is_named) = (self.schema, !value.is_null() && self.schema.is_ambiguous(branches));
         for (index, branch) in (0..).zip(branches) {
             let name = schema.name(*branch);
@@ -72,20 +74,22 @@ impl Writer<'_> {
                 return self.value(*branch, value, depth);
             }
         }
-        Err(r#"a branch of its union is expected, as in {"string": "a"}"#.into())
+        Err(EncodeError::expected(r#"a branch of the union, such as {"string": "a"},"#))
     }
 
-    fn record(&mut self, fields: &[Field], values: &Map<String, Value>, depth: u32) -> Result<(), String> {
+    fn record(
+        &mut self,
+        fields: &[Field],
+        values: &Map<String, Value>,
+        depth: u32,
+    ) -> Result<(), EncodeError> {
         for Field { name, of, .. } in fields {
             self.work += name.len();
-            let value = values.get(name).ok_or_else(|| format!("field {name} is missing"))?;
-            self.value(*of, value, depth).map_err(|error| format!("field {name}: {error}"))?;
+            let value = values.get(name).ok_or_else(|| EncodeError::MissingField(name.clone()))?;
+            self.value(*of, value, depth)
+                .map_err(|error| EncodeError::InField { name: name.clone(), error: Box::new(error) })?;
         }
-        if values.len() > fields.len() {
-            Err("it has a field that the schema has not".into())
-        } else {
-            Ok(())
-        }
+        if values.len() > fields.len() { Err(EncodeError::UnknownField) } else { Ok(()) }
     }
 
     fn block<'v>(
@@ -93,7 +97,7 @@ impl Writer<'_> {
         of: Id,
         items: impl ExactSizeIterator<Item = (Option<&'v String>, &'v Value)>,
         depth: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), EncodeError> {
         if items.len() > 0 {
             self.long(items.len() as i64);
         }

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
+use crate::schemas::error::DefinitionError;
+
 /// The index of a type within its schema.
 pub(super) type Id = usize;
 
@@ -83,7 +85,7 @@ pub(in crate::schemas) struct Schema {
 
 impl Schema {
     /// Parses the JSON of an Avro schema.
-    pub(in crate::schemas) fn parse(text: &[u8]) -> Result<Schema, String> {
+    pub(in crate::schemas) fn parse(text: &[u8]) -> Result<Schema, DefinitionError> {
         let json = read_json(text)?;
         let mut parser = Parser::default();
         let root = parser.parse_root(&json)?;
@@ -92,11 +94,11 @@ impl Schema {
 
     /// Checks that the schema is well-formed. A schema whose only fault is having too many types for
     /// [`Self::parse`] is accepted.
-    pub(in crate::schemas) fn check(text: &[u8]) -> Result<(), String> {
+    pub(in crate::schemas) fn check(text: &[u8]) -> Result<(), DefinitionError> {
         let json = read_json(text)?;
         let mut parser = Parser::default();
         match parser.parse_root(&json) {
-            Err(reason) if parser.types.len() < TYPES_MAX => Err(reason),
+            Err(error) if parser.types.len() < TYPES_MAX => Err(error),
             _ => Ok(()),
         }
     }
@@ -129,8 +131,8 @@ impl Schema {
     }
 }
 
-fn read_json(text: &[u8]) -> Result<Value, String> {
-    serde_json::from_slice(text).map_err(|error| format!("not JSON: {error}"))
+fn read_json(text: &[u8]) -> Result<Value, DefinitionError> {
+    serde_json::from_slice(text).map_err(DefinitionError::Json)
 }
 
 #[derive(Default)]
@@ -144,24 +146,24 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn parse_root(&mut self, json: &'a Value) -> Result<Id, String> {
+    fn parse_root(&mut self, json: &'a Value) -> Result<Id, DefinitionError> {
         let root = self.parse(json, "")?;
         let undefined = self.named.iter().filter(|(_, id)| !self.definitions.contains_key(id));
         match undefined.map(|(name, _)| name).min() {
-            Some(name) => Err(format!("type {name} is not defined")),
+            Some(name) => Err(DefinitionError::UndefinedType(name.clone())),
             None => Ok(root),
         }
     }
 
-    fn push(&mut self, of: Type) -> Result<Id, String> {
+    fn push(&mut self, of: Type) -> Result<Id, DefinitionError> {
         if self.types.len() >= TYPES_MAX {
-            return Err(format!("more than {TYPES_MAX} types"));
+            return Err(DefinitionError::TooManyTypes { max: TYPES_MAX });
         }
         self.types.push(of);
         Ok(self.types.len() - 1)
     }
 
-    fn parse(&mut self, json: &'a Value, namespace: &str) -> Result<Id, String> {
+    fn parse(&mut self, json: &'a Value, namespace: &str) -> Result<Id, DefinitionError> {
         match json {
             Value::String(name) => self.named(name, namespace),
             Value::Array(branches) => {
@@ -173,13 +175,13 @@ impl<'a> Parser<'a> {
                 Some(Value::String(kind)) => self.complex(kind, object, namespace),
                 // Some tools wrap a type in an extra object.
                 Some(nested) => self.parse(nested, namespace),
-                None => Err("a type without \"type\"".into()),
+                None => Err(DefinitionError::Missing("type")),
             },
-            other => Err(format!("{other} is no type")),
+            other => Err(DefinitionError::NotAType(other.clone())),
         }
     }
 
-    fn named(&mut self, name: &str, namespace: &str) -> Result<Id, String> {
+    fn named(&mut self, name: &str, namespace: &str) -> Result<Id, DefinitionError> {
         if let Some(primitive) = Primitive::parse(name) {
             return self.push(Type::Primitive(primitive));
         }
@@ -192,7 +194,7 @@ impl<'a> Parser<'a> {
 
     /// Returns the id of a named type, and allocates it if needed. The slot holds a null type until the
     /// definition is parsed.
-    fn reserve(&mut self, full_name: String) -> Result<Id, String> {
+    fn reserve(&mut self, full_name: String) -> Result<Id, DefinitionError> {
         if let Some(id) = self.named.get(&full_name) {
             return Ok(*id);
         }
@@ -201,7 +203,12 @@ impl<'a> Parser<'a> {
         Ok(id)
     }
 
-    fn complex(&mut self, kind: &str, object: &'a Map<String, Value>, namespace: &str) -> Result<Id, String> {
+    fn complex(
+        &mut self,
+        kind: &str,
+        object: &'a Map<String, Value>,
+        namespace: &str,
+    ) -> Result<Id, DefinitionError> {
         match kind {
             "array" => {
                 let items = self.parse(member(object, "items")?, namespace)?;
@@ -219,18 +226,25 @@ impl<'a> Parser<'a> {
 
     /// Parses the definition of a named type. The name is registered before the fields are parsed, so that a
     /// record can refer to itself. An identical definition may be repeated.
-    fn define(&mut self, kind: &str, object: &'a Map<String, Value>, namespace: &str) -> Result<Id, String> {
+    fn define(
+        &mut self,
+        kind: &str,
+        object: &'a Map<String, Value>,
+        namespace: &str,
+    ) -> Result<Id, DefinitionError> {
         let names = names(object, namespace)?;
         let id = self.reserve(names.full.clone())?;
         match self.definitions.insert(id, object) {
             Some(earlier) if earlier == object => return Ok(id),
-            Some(_) => return Err(format!("type {} is defined twice", names.full)),
+            Some(_) => return Err(DefinitionError::DuplicateType(names.full)),
             None => {}
         }
         self.types[id] = match kind {
             "enum" => Type::Enum(names, strings(member(object, "symbols")?)),
             "fixed" => {
-                let size = member(object, "size")?.as_u64().ok_or("the size of a fixed is no number")?;
+                let size = member(object, "size")?.as_u64().ok_or(DefinitionError::Malformed(
+                    "the size of a fixed type must be a non-negative integer",
+                ))?;
                 Type::Fixed { names, size }
             }
             _ => self.record(object, names)?,
@@ -238,12 +252,16 @@ impl<'a> Parser<'a> {
         Ok(id)
     }
 
-    fn record(&mut self, object: &'a Map<String, Value>, names: Names) -> Result<Type, String> {
+    fn record(&mut self, object: &'a Map<String, Value>, names: Names) -> Result<Type, DefinitionError> {
         let inner = names.full.rsplit_once('.').map_or("", |(namespace, _)| namespace).to_owned();
-        let declared = member(object, "fields")?.as_array().ok_or("the fields of a record are no list")?;
+        let declared = member(object, "fields")?
+            .as_array()
+            .ok_or(DefinitionError::Malformed("the fields of a record must be a list"))?;
         let mut fields = Vec::with_capacity(declared.len());
         for field in declared {
-            let field = field.as_object().ok_or("a field is no object")?;
+            let field = field
+                .as_object()
+                .ok_or(DefinitionError::Malformed("each field of a record must be an object"))?;
             fields.push(Field {
                 name: text(field, "name")?.to_owned(),
                 aliases: field.get("aliases").map(strings).unwrap_or_default(),
@@ -255,12 +273,12 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn member<'a>(object: &'a Map<String, Value>, name: &str) -> Result<&'a Value, String> {
-    object.get(name).ok_or_else(|| format!("\"{name}\" is missing"))
+fn member<'a>(object: &'a Map<String, Value>, name: &'static str) -> Result<&'a Value, DefinitionError> {
+    object.get(name).ok_or(DefinitionError::Missing(name))
 }
 
-fn text<'a>(object: &'a Map<String, Value>, name: &str) -> Result<&'a str, String> {
-    member(object, name)?.as_str().ok_or_else(|| format!("\"{name}\" is no text"))
+fn text<'a>(object: &'a Map<String, Value>, name: &'static str) -> Result<&'a str, DefinitionError> {
+    member(object, name)?.as_str().ok_or(DefinitionError::NotAString(name))
 }
 
 fn strings(value: &Value) -> Vec<String> {
@@ -275,7 +293,7 @@ pub(super) fn full_name(name: &str, namespace: &str) -> String {
     }
 }
 
-fn names(object: &Map<String, Value>, namespace: &str) -> Result<Names, String> {
+fn names(object: &Map<String, Value>, namespace: &str) -> Result<Names, DefinitionError> {
     let name = text(object, "name")?;
     let namespace = object.get("namespace").and_then(Value::as_str).unwrap_or(namespace);
     let full = full_name(name, namespace);

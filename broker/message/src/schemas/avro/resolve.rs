@@ -4,10 +4,11 @@
 use std::collections::HashSet;
 
 use super::parse::{Field, Id, Names, Primitive, Schema, Type};
+use crate::schemas::error::Mismatch;
 
 /// Checks that values written with `writer` can be read with `reader`. The error names the field and the
 /// reason.
-pub(in crate::schemas) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), String> {
+pub(in crate::schemas) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), Mismatch> {
     Resolution { reader, writer, seen: HashSet::new() }.check(reader.root, writer.root)
 }
 
@@ -20,7 +21,7 @@ struct Resolution<'a> {
 }
 
 impl Resolution<'_> {
-    fn check(&mut self, reader: Id, writer: Id) -> Result<(), String> {
+    fn check(&mut self, reader: Id, writer: Id) -> Result<(), Mismatch> {
         if !self.seen.insert((reader, writer)) {
             return Ok(());
         }
@@ -32,7 +33,7 @@ impl Resolution<'_> {
         checked
     }
 
-    fn check_types(&mut self, reader: Id, writer: Id) -> Result<(), String> {
+    fn check_types(&mut self, reader: Id, writer: Id) -> Result<(), Mismatch> {
         let (readers, writers) = (self.reader, self.writer);
         match (readers.get(reader), writers.get(writer)) {
             (_, Type::Union(branches)) => branches.iter().try_for_each(|branch| self.check(reader, *branch)),
@@ -49,14 +50,14 @@ impl Resolution<'_> {
                     return self.check(*branch, writer);
                 }
                 let found = branches.iter().any(|branch| self.check(*branch, writer).is_ok());
-                found.then_some(()).ok_or_else(|| format!("no branch of the union reads {}", name(written)))
+                found.then_some(()).ok_or_else(|| Mismatch::NoUnionBranch(name(written)))
             }
             (Type::Primitive(read), Type::Primitive(written)) if promotes(*written, *read) => Ok(()),
             (Type::Array(read), Type::Array(written)) => {
-                self.check(*read, *written).map_err(|reason| format!("items: {reason}"))
+                self.check(*read, *written).map_err(|mismatch| mismatch.within("items"))
             }
             (Type::Map(read), Type::Map(written)) => {
-                self.check(*read, *written).map_err(|reason| format!("values: {reason}"))
+                self.check(*read, *written).map_err(|mismatch| mismatch.within("values"))
             }
             // Symbols are not compared. A symbol that the reader does not know affects only the values that
             // use it.
@@ -65,35 +66,35 @@ impl Resolution<'_> {
                 same_name(read, written)?;
                 match size == other {
                     true => Ok(()),
-                    false => Err(format!("fixed {} has {size} bytes instead of {other}", read.full)),
+                    false => {
+                        Err(Mismatch::FixedSize { name: read.full.clone(), reader: *size, writer: *other })
+                    }
                 }
             }
             // Record names are not compared, because each application may name its class differently.
             (Type::Record { fields, .. }, Type::Record { fields: there, .. }) => {
                 fields.iter().try_for_each(|field| self.check_field(field, there))
             }
-            (read, written) => Err(format!("{} cannot be read as {}", name(written), name(read))),
+            (read, written) => Err(Mismatch::AvroType { reader: name(read), writer: name(written) }),
         }
     }
 
-    fn check_field(&mut self, field: &Field, written: &[Field]) -> Result<(), String> {
+    fn check_field(&mut self, field: &Field, written: &[Field]) -> Result<(), Mismatch> {
         let called = |name: &String| written.iter().find(|other| other.name == *name);
         match std::iter::once(&field.name).chain(&field.aliases).find_map(called) {
-            Some(other) => {
-                self.check(field.of, other.of).map_err(|reason| format!("{}: {reason}", field.name))
-            }
+            Some(other) => self.check(field.of, other.of).map_err(|mismatch| mismatch.within(&field.name)),
             None if field.has_default => Ok(()),
-            None => Err(format!("field {} is not written and has no default", field.name)),
+            None => Err(Mismatch::NoDefault(field.name.clone())),
         }
     }
 }
 
 /// Checks that two named types have the same name, or that the reader has the writer's name as an alias.
 /// Namespaces are ignored, as in Avro's own check.
-fn same_name(reader: &Names, writer: &Names) -> Result<(), String> {
+fn same_name(reader: &Names, writer: &Names) -> Result<(), Mismatch> {
     match reader.simple == writer.simple || reader.aliases.contains(&writer.full) {
         true => Ok(()),
-        false => Err(format!("type {} was called {}, and has no such alias", reader.full, writer.full)),
+        false => Err(Mismatch::Renamed { reader: reader.full.clone(), writer: writer.full.clone() }),
     }
 }
 
@@ -136,7 +137,7 @@ mod tests {
     fn reads(reader: &str, writer: &str) -> Result<(), String> {
         let parse =
             |text: &str| Schema::parse(text.as_bytes()).unwrap_or_else(|error| panic!("{text}: {error}"));
-        can_read(&parse(reader), &parse(writer))
+        can_read(&parse(reader), &parse(writer)).map_err(|mismatch| mismatch.to_string())
     }
 
     fn record(fields: &str) -> String {
@@ -172,7 +173,10 @@ mod tests {
         let with = |more: &str| record(&format!("{A},{more}"));
         let plain = with(r#"{"name":"b","type":"string"}"#);
         let defaulted = with(r#"{"name":"b","type":"string","default":""}"#);
-        assert_eq!(reads(&plain, &record(A)).unwrap_err(), "field b is not written and has no default");
+        assert_eq!(
+            reads(&plain, &record(A)).unwrap_err(),
+            "field b is missing from the writer's schema and has no default"
+        );
         assert_eq!(reads(&defaulted, &record(A)), Ok(()));
         assert_eq!(reads(&record(A), &plain), Ok(()));
         let renamed = with(r#"{"name":"c","aliases":["b"],"type":"bytes"}"#);
@@ -255,6 +259,6 @@ mod tests {
             assert!(Schema::parse(text.as_bytes()).is_err(), "{text}");
         }
         let twice = format!(r#"[{},{}]"#, record(A), record(""));
-        assert!(Schema::parse(twice.as_bytes()).unwrap_err().contains("twice"));
+        assert!(Schema::parse(twice.as_bytes()).unwrap_err().to_string().contains("twice"));
     }
 }
