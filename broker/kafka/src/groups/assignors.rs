@@ -47,6 +47,10 @@ impl Assignor {
             }),
             Assignor::Uniform => uniform(&topics, members, &mut assignments),
         }
+        debug_assert!(
+            is_complete(&Vec::from_iter(members.iter().map(|(topics, _)| *topics).zip(&assignments))),
+            "an assignor gives each subscribed partition to exactly one of its subscribers"
+        );
         assignments
     }
 }

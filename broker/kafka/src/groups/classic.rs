@@ -337,6 +337,10 @@ impl Classic {
             }
             Err(code) => return out.answer(reply, Err(code)),
         }
+        assert!(
+            matches!(self.state, State::Completing | State::Stable),
+            "a SyncGroup is accepted only after the join phase of its generation"
+        );
         if self.state == State::Completing && sync.identity.member == self.leader {
             for (id, member) in &mut self.members {
                 member.assignment = sync.assignments.remove(id).unwrap_or_default();
@@ -451,6 +455,10 @@ impl Classic {
             self.leader = joined.first().cloned().unwrap_or_default();
         }
         self.state = if joined.is_empty() { State::Empty } else { State::Completing };
+        assert!(
+            self.state == State::Empty || self.members.contains_key(&self.leader),
+            "the leader of a new generation is a member of the group"
+        );
         self.is_changed |= joined.is_empty();
         let sync_by = self.rebalance_end(out.now);
         for id in joined {
@@ -464,6 +472,10 @@ impl Classic {
                 .zip([answer])
                 .for_each(|(reply, answer)| out.answer(reply, Ok(answer)));
         }
+        debug_assert!(
+            self.members.values().all(|member| member.joining.is_none()),
+            "no JoinGroup is carried over into the next generation"
+        );
     }
 
     /// Selects the group's protocol. Each member votes for its first choice among the protocols that all

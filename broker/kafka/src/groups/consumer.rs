@@ -232,6 +232,10 @@ impl Consumers {
             self.members.get_mut(id).expect("the member was looked up above").former_epoch = epoch;
         }
         let member = &self.members[id];
+        assert!(
+            member.epoch == self.epoch || !member.revoked.is_empty(),
+            "after a heartbeat, a member is outside the group epoch only while it has partitions to release"
+        );
         Ok(ConsumerHeartbeatResponse {
             epoch: member.epoch,
             interval: if self.is_stable() {
@@ -451,7 +455,20 @@ impl Consumers {
         if member.epoch != self.epoch {
             member.former_epoch = std::mem::replace(&mut member.epoch, self.epoch);
         }
-        member.assigned.extend(gained);
+        member.assigned.extend(&gained);
+        debug_assert!(
+            member.assigned.is_subset(&member.target),
+            "a member in the group epoch is assigned only partitions of its target"
+        );
+        debug_assert!(
+            gained.iter().all(|partition| self
+                .members
+                .values()
+                .filter(|member| member.holds(partition))
+                .count()
+                == 1),
+            "a newly assigned partition has exactly one owner"
+        );
         has_moved
     }
 

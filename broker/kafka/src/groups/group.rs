@@ -109,6 +109,21 @@ impl Group {
         self.classic.members.is_empty() && self.consumers.as_ref().is_none_or(Consumers::is_empty)
     }
 
+    /// Returns the group epoch or, in a classic group, the generation. A conversion between the protocols keeps it.
+    pub(super) fn epoch(&self) -> i32 {
+        self.consumers.as_ref().map_or(self.classic.generation, |consumers| consumers.epoch)
+    }
+
+    /// Returns whether the group has changes for which [`Self::settle`] has not written records yet.
+    pub(super) fn has_unwritten_changes(&self) -> bool {
+        match &self.consumers {
+            Some(consumers) => {
+                !consumers.changed.is_empty() || consumers.stored_epoch != Some(consumers.epoch)
+            }
+            None => self.classic.is_changed,
+        }
+    }
+
     pub(super) fn offsets(&self) -> &BTreeMap<Partition, CommittedOffset> {
         &self.offsets
     }

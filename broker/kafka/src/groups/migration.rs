@@ -71,6 +71,11 @@ pub(super) fn upgrade(
     } else if !classic.members.is_empty() {
         consumers.assign();
     }
+    debug_assert_eq!(
+        consumers.members.values().map(|member| member.assigned.len() + member.revoked.len()).sum::<usize>(),
+        held.len(),
+        "no partition has two owners after an upgrade"
+    );
     // A partition takes more memory in a consumer group, and the member that starts the upgrade must fit too.
     let bytes = consumers.bytes().saturating_sub(classic.bytes()) + size_of::<Member>();
     if !headroom.allows(Growth { bytes, is_addition: true }) {

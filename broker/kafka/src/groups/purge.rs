@@ -80,6 +80,7 @@ impl History {
         group: &GroupName,
         topics: impl Iterator<Item = &'a TopicName> + Clone,
     ) -> Result<(), Code> {
+        assert!(seen <= self.count, "a request was validated after at most as many purges as have run");
         let missed = usize::try_from(self.count - seen).unwrap_or(usize::MAX);
         let affects = |purge: &Purge| {
             purge.covers_group(group) || topics.clone().any(|topic| purge.affects_topic(topic))

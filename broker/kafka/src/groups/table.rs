@@ -26,6 +26,9 @@ pub(super) const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between checks for groups without members and offsets.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
+/// The highest epoch from which one event cannot overflow `i32`. Above it, the epoch may restart at 1.
+const EPOCH_WITHOUT_WRAP_MAX: i32 = i32::MAX - 16;
+
 pub(super) struct Table {
     pub(super) groups: BTreeMap<GroupName, Group>,
     /// Member records that were read from the log. Empty after [`Self::finish_restore`].
@@ -115,14 +118,23 @@ impl Table {
     /// Runs `work` on a group and stores the changes. A missing group is created first, and is discarded
     /// again if `work` leaves it unused.
     fn change<T>(&mut self, name: &GroupName, work: impl FnOnce(&mut Group, &mut Outbox) -> T) -> T {
+        assert!(self.restored_members.is_empty(), "no group changes before the log is fully restored");
         let is_new = !self.groups.contains_key(name);
         let group = self.groups.entry(name.clone()).or_insert_with(|| Group::empty_since(self.out.now_ms));
+        let epoch_before = group.epoch();
+        let records_before = self.out.records.len();
         let outcome = work(group, &mut self.out);
         if is_new && is_unused(group) {
+            assert_eq!(self.out.records.len(), records_before, "a discarded group has written no record");
             self.groups.remove(name);
             return outcome;
         }
         group.settle(name, &mut self.out);
+        assert!(
+            group.epoch() >= epoch_before || epoch_before > EPOCH_WITHOUT_WRAP_MAX,
+            "a group's generation or epoch never decreases, except when it wraps"
+        );
+        assert!(!group.has_unwritten_changes(), "the records of a change are queued before its response");
         self.deadline = group.deadline(self.out.now).map_or(self.deadline, |at| at.min(self.deadline));
         let (bytes, total) =
             (group.bytes() + name.local.len(), self.bytes.entry(name.namespace.clone()).or_default());
@@ -221,9 +233,16 @@ impl Table {
             if !headroom.allows(group.commit_growth(&offsets)) {
                 return Err(Code::InvalidCommitOffsetSize);
             }
+            let records_after = out.records.len() + offsets.len();
             offsets
                 .into_iter()
                 .for_each(|(partition, committed)| group.store_offset(name, partition, Some(committed), out));
+            // The coordinator's task sends the response only when all queued records are durable.
+            assert_eq!(
+                out.records.len(),
+                records_after,
+                "a commit is confirmed only with a record for each offset"
+            );
             Ok(())
         })
     }
