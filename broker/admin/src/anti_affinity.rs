@@ -1,11 +1,12 @@
-//! `/namespaces/…/antiAffinity`: groups of namespaces that are served apart from each other.
+//! Serves `/namespaces/…/antiAffinity`, which manages groups of namespaces that are placed on different
+//! brokers.
 
 use axum::Json;
 use axum::response::{IntoResponse, NoContent, Response};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Namespace, Params};
-use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::Requirement::{Superuser, TenantAdmin};
 use super::routes::get;
 use super::{Routes, Service, targets};
 
@@ -26,13 +27,13 @@ async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Respo
     })
 }
 
-/// The body is the name, with or without quotation marks.
+/// Sets a namespace's anti-affinity group. The body is the group name, with or without quotation marks.
 async fn write(service: Service, Namespace(name): Namespace, body: Body) -> AdminResult<NoContent> {
     targets::policies(&service, &name).await?;
     let text = body.text()?;
     let group = serde_json::from_str(text).unwrap_or_else(|_| text.trim().to_owned());
     if group.is_empty() {
-        return Err(AdminError::precondition("an anti-affinity group needs a name"));
+        return Err(AdminError::precondition("the anti-affinity group name must not be empty"));
     }
     service.store.set_anti_affinity(&name, Some(&group)).await?;
     Ok(NoContent)
@@ -44,7 +45,7 @@ async fn remove(service: Service, Namespace(name): Namespace) -> AdminResult<NoC
     Ok(NoContent)
 }
 
-/// The namespaces of a group, of the tenant that the query names, or of all.
+/// Lists the namespaces in an anti-affinity group, optionally restricted to the tenant named in the query.
 pub(super) async fn members(
     service: Service,
     InPath((cluster, group)): InPath<(String, String)>,

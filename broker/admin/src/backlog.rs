@@ -1,4 +1,4 @@
-//! Looks through a backlog: how many messages it has, and what entry filters would take out of it.
+//! Analyzes a subscription's backlog: counts its messages and those that entry filters would reject.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::extract::{Body, Subscription, Topic};
 use super::message_id::MessageId;
 use super::{Service, entries, targets};
 
-/// Entries looked at; as many as Pulsar's brokers look at.
+/// Maximum number of entries that one analysis scans, as in Pulsar.
 const ENTRIES_MAX: u64 = 10_000;
 
 #[derive(Default, Serialize)]
@@ -25,13 +25,14 @@ pub(super) struct Analysis {
     filter_rejected_messages: u64,
     filter_accepted_messages: u64,
     filter_rescheduled_messages: u64,
-    /// There is more than was looked at.
+    /// Whether the scan stopped before the end of the backlog.
     aborted: bool,
     first_message_id: Option<String>,
     last_message_id: Option<String>,
 }
 
-/// The body may name the first message to look at. 405 for a partitioned topic: ask about a partition.
+/// Analyzes a subscription's backlog. The body may give the id of the first message to scan. Returns 405 for
+/// a partitioned topic; the caller must name a partition.
 pub(super) async fn analyze(
     service: Service,
     Topic(topic): Topic,
@@ -69,11 +70,11 @@ impl Analysis {
         let messages = u64::from(entries::messages_in(entry)?);
         self.entries += 1;
         self.messages += messages;
-        let (entries, of_them) = match is_rejected {
+        let (entries, message_count) = match is_rejected {
             true => (&mut self.filter_rejected_entries, &mut self.filter_rejected_messages),
             false => (&mut self.filter_accepted_entries, &mut self.filter_accepted_messages),
         };
-        (*entries, *of_them) = (*entries + 1, *of_them + messages);
+        (*entries, *message_count) = (*entries + 1, *message_count + messages);
         let id = entry.position.to_string();
         self.first_message_id.get_or_insert_with(|| id.clone());
         self.last_message_id = Some(id);

@@ -1,4 +1,5 @@
-//! `/namespaces/…/persistence/bookieAffinity`: which bookies a namespace's ledgers may lie on.
+//! Serves `/namespaces/…/persistence/bookieAffinity`, which restricts a namespace's ledgers to groups of
+//! bookies.
 
 use axum::Json;
 use axum::response::{IntoResponse, NoContent, Response};
@@ -6,7 +7,7 @@ use magnetar_broker_core::namespace::BookieAffinityGroup;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Namespace};
-use super::routes::Need::Superuser;
+use super::routes::Requirement::Superuser;
 use super::routes::get;
 use super::{Routes, Service, targets};
 
@@ -23,13 +24,14 @@ async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Respo
     })
 }
 
-/// What is stored already stays where it is: the group counts for new ledgers.
+/// Sets a namespace's bookie affinity group. The group applies only to new ledgers; existing data is not
+/// moved.
 async fn write(service: Service, Namespace(name): Namespace, body: Body) -> AdminResult<NoContent> {
     targets::policies(&service, &name).await?;
     let group: BookieAffinityGroup = body.json()?;
     if group.primary.as_ref().is_none_or(|primary| primary.trim().is_empty()) {
         let text =
-            "a bookie affinity group needs bookkeeperAffinityGroupPrimary: a group of the record /bookies";
+            "bookkeeperAffinityGroupPrimary is required; set it to a bookie group from /bookies/racks-info";
         return Err(AdminError::precondition(text));
     }
     service.store.set_bookie_affinity(&name, Some(&group)).await?;

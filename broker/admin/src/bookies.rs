@@ -1,4 +1,5 @@
-//! `/bookies`: which bookies there are, and in which racks and groups they stand. Brokers and bookies watch the record.
+//! Serves `/bookies`, which lists bookies and manages their racks and groups. Brokers and bookies watch the
+//! stored rack record.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +12,16 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Params};
-use super::routes::Need::Superuser;
+use super::routes::Requirement::Superuser;
 use super::routes::get;
 use super::{Routes, Service};
 
-/// Groups, with the bookies in each.
-type Racks = BTreeMap<String, BTreeMap<String, Place>>;
+/// The rack of each bookie, by group name and then by bookie id.
+type Racks = BTreeMap<String, BTreeMap<String, RackInfo>>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Place {
+struct RackInfo {
     rack: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     hostname: Option<String>,
@@ -52,9 +53,9 @@ async fn racks(service: Service) -> AdminResult<Json<Racks>> {
     Ok(Json(stored(&service).await?))
 }
 
-async fn rack(service: Service, InPath(bookie): InPath<String>) -> AdminResult<Json<Place>> {
+async fn rack(service: Service, InPath(bookie): InPath<String>) -> AdminResult<Json<RackInfo>> {
     let found = stored(&service).await?.into_values().find_map(|mut group| group.remove(&bookie));
-    found.map(Json).ok_or_else(|| AdminError::not_found(format!("a rack of bookie {bookie}")))
+    found.map(Json).ok_or_else(|| AdminError::not_found(format!("the rack of bookie {bookie}")))
 }
 
 async fn place(
@@ -64,31 +65,33 @@ async fn place(
     body: Body,
 ) -> AdminResult<NoContent> {
     let group = params.get("group").filter(|group| !group.trim().is_empty());
-    let group = group.ok_or_else(|| AdminError::precondition("name the bookie's group: …?group=default"))?;
-    let place: Place = body.json()?;
+    let group = group.ok_or_else(|| {
+        AdminError::precondition("the query parameter group is required, e.g. ?group=default")
+    })?;
+    let place: RackInfo = body.json()?;
     if place.rack.trim_matches('/').is_empty() {
-        return Err(AdminError::precondition("name the bookie's rack, as in /region/rack"));
+        return Err(AdminError::precondition("the bookie's rack is required, e.g. /region/rack"));
     }
     let change = |racks: &mut Racks| {
-        forget(racks, &bookie);
+        remove_bookie(racks, &bookie);
         racks.entry(group.to_owned()).or_default().insert(bookie.clone(), place.clone());
         Ok(())
     };
-    service.store.change_setting(layout::BOOKIE_RACKS, "the racks of bookies", change).await?;
+    service.store.change_setting(layout::BOOKIE_RACKS, "the bookie rack configuration", change).await?;
     Ok(NoContent)
 }
 
 async fn remove(service: Service, InPath(bookie): InPath<String>) -> AdminResult<NoContent> {
-    let change = |racks: &mut Racks| match forget(racks, &bookie) {
+    let change = |racks: &mut Racks| match remove_bookie(racks, &bookie) {
         true => Ok(()),
-        false => Err(StoreError::NotFound(format!("a rack of bookie {bookie}"))),
+        false => Err(StoreError::NotFound(format!("the rack of bookie {bookie}"))),
     };
-    service.store.change_setting(layout::BOOKIE_RACKS, "the racks of bookies", change).await?;
+    service.store.change_setting(layout::BOOKIE_RACKS, "the bookie rack configuration", change).await?;
     Ok(NoContent)
 }
 
-/// Whether it was there.
-fn forget(racks: &mut Racks, bookie: &str) -> bool {
+/// Removes a bookie from all groups and drops empty groups. Returns whether the bookie was found.
+fn remove_bookie(racks: &mut Racks, bookie: &str) -> bool {
     let found = racks.values_mut().filter_map(|group| group.remove(bookie)).count() > 0;
     racks.retain(|_, group| !group.is_empty());
     found

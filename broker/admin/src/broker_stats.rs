@@ -1,4 +1,4 @@
-//! `/broker-stats`: load, metrics and statistics of this broker.
+//! Serves `/broker-stats`: this broker's load report, metrics and topic statistics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath};
 use super::policies::object_at;
-use super::routes::Need::{self, Broker, Superuser};
+use super::routes::Requirement::{self, Broker, Superuser};
 use super::routes::{get, post};
 use super::{Routes, Service, brokers, targets};
 use crate::metrics;
@@ -24,7 +24,7 @@ use crate::metrics;
 pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/broker-stats/load-report", get(Superuser, load_report))
-        .route("/broker-stats/metrics", get(Need::Metrics, metrics))
+        .route("/broker-stats/metrics", get(Requirement::Metrics, metrics))
         .route("/broker-stats/mbeans", get(Superuser, process))
         .route("/broker-stats/topics", get(Superuser, topics))
         .route("/broker-stats/destinations", get(Superuser, topics))
@@ -32,21 +32,22 @@ pub(super) fn routes() -> Routes {
         .route("/broker-stats/resource-groups/{broker}", post(Broker, divide_rates))
 }
 
-/// One line of metrics, as Pulsar's tools read them.
+/// The metrics that share one set of labels, in the JSON form that Pulsar's tools read.
 #[derive(Serialize)]
 struct Metrics {
     metrics: BTreeMap<String, f64>,
     dimensions: BTreeMap<String, String>,
 }
 
-/// How busy this broker is, with each of its bundles. The leader asks for it every few seconds.
+/// Returns this broker's load report, including each of its bundles. The leader requests it every few
+/// seconds.
 async fn load_report(service: Service) -> AdminResult<Response> {
     let record = match &service.cluster {
         Some(cluster) => cluster.report(),
-        None => alone(&service).await,
+        None => standalone_report(&service).await,
     };
     let Value::Object(mut report) = serde_json::to_value(record).map_err(AdminError::internal)? else {
-        return Err(AdminError::internal("a report is an object"));
+        return Err(AdminError::internal("the load report did not serialize to a JSON object"));
     };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let cpu = cpu_percent(service.clock.now());
@@ -58,7 +59,8 @@ async fn load_report(service: Service) -> AdminResult<Response> {
     Ok(Json(report).into_response())
 }
 
-/// In percent of one processor, over at least `WINDOW`.
+/// Returns the process's CPU usage in percent of one core, averaged since a sample that is renewed at most
+/// once per `WINDOW`.
 fn cpu_percent(now: Duration) -> f64 {
     const WINDOW: Duration = Duration::from_secs(5);
     static BEFORE: Mutex<(Duration, Duration)> = Mutex::new((Duration::ZERO, Duration::ZERO));
@@ -71,8 +73,8 @@ fn cpu_percent(now: Duration) -> f64 {
     spent.saturating_sub(had).as_secs_f64() / seconds.max(0.001) * 100.0
 }
 
-/// The report of the only broker of a cluster, which keeps none.
-async fn alone(service: &Service) -> BrokerRecord {
+/// Builds the load report of a single-broker deployment, which does not maintain one in the background.
+async fn standalone_report(service: &Service) -> BrokerRecord {
     let handles = service.topics.loaded();
     let mut record = BrokerRecord {
         broker_id: brokers::id(service).to_owned(),
@@ -91,7 +93,7 @@ async fn alone(service: &Service) -> BrokerRecord {
     record
 }
 
-/// The metrics of `/metrics/`, grouped by their labels.
+/// Returns the metrics of `/metrics/` as JSON, grouped by their labels.
 async fn metrics(service: Service) -> AdminResult<Json<Vec<Metrics>>> {
     let text = metrics::exposition(&service).await.map_err(AdminError::internal)?;
     let mut by_labels: BTreeMap<BTreeMap<String, String>, BTreeMap<String, f64>> = BTreeMap::new();
@@ -101,7 +103,7 @@ async fn metrics(service: Service) -> AdminResult<Json<Vec<Metrics>>> {
     Ok(Json(by_labels.into_iter().map(|(dimensions, metrics)| Metrics { metrics, dimensions }).collect()))
 }
 
-/// Pulsar's broker describes its virtual machine here; this one its process.
+/// Returns the process's CPU time and resident memory. Pulsar returns JVM metrics at this path.
 async fn process(service: Service) -> Json<Vec<Metrics>> {
     let cpu = usage::cpu_time().map(|time| ("process_cpu_seconds_total".to_owned(), time.as_secs_f64()));
     let memory =
@@ -110,12 +112,12 @@ async fn process(service: Service) -> Json<Vec<Metrics>> {
     Json(vec![Metrics { metrics: cpu.into_iter().chain(memory).collect(), dimensions }])
 }
 
-/// The stats of every topic in memory, by namespace, bundle and kind.
+/// Returns the stats of every loaded topic, grouped by namespace, bundle and topic scheme.
 async fn topics(service: Service) -> AdminResult<Json<Value>> {
     let mut all = Map::new();
     let of_topics: Vec<(TopicName, TopicStats)> = metrics::stats_of(service.topics.loaded()).await;
     for (topic, stats) in of_topics {
-        // A broker's heartbeat is in no namespace.
+        // A broker's health check topic belongs to no stored namespace and is skipped.
         if service.store.namespace(topic.namespace()).await?.is_none() {
             continue;
         }
@@ -131,7 +133,8 @@ async fn topics(service: Service) -> AdminResult<Json<Value>> {
     Ok(Json(Value::Object(all)))
 }
 
-/// Brokers call it at the leader: it divides the rates of resource groups among them.
+/// Handles a broker's resource group usage report at the leader, and returns that broker's share of each
+/// group's rates.
 async fn divide_rates(
     service: Service,
     InPath(broker): InPath<String>,
@@ -139,12 +142,13 @@ async fn divide_rates(
 ) -> AdminResult<Json<BTreeMap<String, Parts>>> {
     let used: BTreeMap<String, Parts> = body.json()?;
     if used.values().flatten().any(|part| !part.is_finite()) {
-        return Err(AdminError::bad_request("a part is a number"));
+        return Err(AdminError::bad_request("resource group usage values must be finite numbers"));
     }
     Ok(Json(service.divide_rates(&broker, used)))
 }
 
-/// There are no arenas here: the memory of the process stands in their place.
+/// Returns Pulsar's allocator statistics. Magnetar has no Netty arenas, so it reports the process's resident
+/// memory instead.
 async fn allocator() -> Json<Value> {
     let resident = usage::resident_bytes().unwrap_or_default();
     Json(json!({

@@ -1,4 +1,4 @@
-//! `/brokers`: the cluster's brokers, their bundles, and the configuration of this one.
+//! Serves `/brokers`: the cluster's brokers, their bundles, and this broker's configuration.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::InPath;
 use super::redirect::redirect;
-use super::routes::Need::{Login, Public, Superuser};
+use super::routes::Requirement::{Login, Public, Superuser};
 use super::routes::{get, post};
 use super::{Routes, Service, targets};
 
@@ -31,13 +31,13 @@ pub(super) fn routes() -> Routes {
         .route("/brokers/configuration/runtime", get(Superuser, runtime_configuration))
 }
 
-/// `host:port` of the HTTP port, as Pulsar names brokers.
+/// Returns this broker's id, which is `host:port` of its HTTP port, as in Pulsar.
 pub(super) fn id(service: &BrokerService) -> &str {
     let url = service.advertised.http_url.as_str();
     url.strip_prefix("http://").unwrap_or(url)
 }
 
-/// Every broker of the cluster.
+/// Returns the ids of all brokers in the cluster.
 pub(super) fn ids(service: &BrokerService) -> Vec<String> {
     match &service.cluster {
         Some(cluster) => cluster.directory().now().keys().cloned().collect(),
@@ -49,14 +49,14 @@ async fn list(service: Service) -> Json<Value> {
     Json(json!(ids(&service)))
 }
 
-/// The bundles that a broker serves. A call about another broker is redirected to it.
+/// Lists the bundles that a broker owns. A request about another broker is redirected to that broker.
 async fn owned(
     service: Service,
     InPath((name, broker)): InPath<(String, String)>,
     OriginalUri(uri): OriginalUri,
 ) -> AdminResult<Response> {
     if name != service.config.cluster {
-        return Err(AdminError::not_found(format!("a broker of cluster {name} here")));
+        return Err(AdminError::not_found(format!("a broker of cluster {name} at this address")));
     }
     let status = json!({ "broker_assignment": "shared", "is_controlled": false, "is_active": true });
     let answer = |held: Vec<(NamespaceName, BundleRange)>| {
@@ -81,14 +81,15 @@ async fn owned(
 
 async fn list_of_cluster(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<Value>> {
     if cluster != service.config.cluster {
-        return Err(AdminError::not_found(format!("a broker of cluster {cluster} here"))
-            .with_hint(format!("this is cluster {}", service.config.cluster)));
+        return Err(AdminError::not_found(format!("a broker of cluster {cluster} at this address"))
+            .with_hint(format!("this broker belongs to cluster {}", service.config.cluster)));
     }
     Ok(list(service).await)
 }
 
-/// Asks the metadata store, without which nothing works. Not the bookies: a broker that can still deliver must keep its
-/// clients, or a backlog never drains. Whether messages can be stored is told by `health`.
+/// Handles the readiness probe, which checks only the metadata store. Bookies are not checked, because a
+/// broker that can still deliver must keep its clients so that backlogs drain. `/brokers/health` reports
+/// whether messages can be stored.
 async fn ready(service: Service) -> AdminResult<&'static str> {
     match service.store.cluster(&service.config.cluster).await? {
         Some(_) => Ok("ok"),
@@ -96,7 +97,7 @@ async fn ready(service: Service) -> AdminResult<&'static str> {
     }
 }
 
-/// Ends this process as SIGTERM does: a broker hands its bundles over first.
+/// Shuts this process down as SIGTERM does; the broker hands over its bundles first.
 async fn shut_down() -> AdminResult<NoContent> {
     magnetar_common::shutdown::end_this_process().map_err(AdminError::internal)?;
     Ok(NoContent)
@@ -107,7 +108,7 @@ async fn leader(service: Service) -> AdminResult<Json<Value>> {
         let url = &service.advertised.http_url;
         return Ok(Json(json!({ "brokerId": id(&service), "serviceUrl": url })));
     };
-    let leader = cluster.current_leader().await?.ok_or_else(|| AdminError::not_found("a leader"))?;
+    let leader = cluster.current_leader().await?.ok_or_else(|| AdminError::not_found("a leader broker"))?;
     Ok(Json(json!({ "brokerId": leader, "serviceUrl": format!("http://{leader}") })))
 }
 
@@ -121,7 +122,8 @@ async fn internal_configuration() -> Json<Value> {
     }))
 }
 
-/// Returns the values in force under Pulsar's names, as text. Consoles show or hide features by them.
+/// Returns the effective configuration as strings under Pulsar's setting names. Admin consoles use these
+/// values to show or hide features.
 async fn runtime_configuration(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {
     let config = &service.config;
     let fixed: &[(&str, &(dyn ToString + Sync))] = &[
@@ -151,7 +153,7 @@ async fn runtime_configuration(service: Service) -> AdminResult<Json<BTreeMap<St
         ("maxNumPartitionsPerPartitionedTopic", &config.max_partitions),
         ("scalableTopicsEnabled", &true),
         ("schemaCompatibilityStrategy", &Strategy::default().name()),
-        // The policies of topics are kept in the metadata store, and need no system topic.
+        // Topic policies are stored in the metadata store, so no system topic is needed.
         ("systemTopicEnabled", &false),
         ("tlsEnabled", &config.tls.is_some()),
         ("topicLevelPoliciesEnabled", &true),

@@ -1,4 +1,4 @@
-//! The bundles of a namespace: boundaries, owners, unloading and splitting.
+//! Serves the bundle operations of a namespace: boundaries, owners, unloading and splitting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Namespace, Params};
 use super::redirect::redirect;
-use super::routes::Need::{Broker, Lookup, Superuser, TenantAdmin};
+use super::routes::Requirement::{Broker, Lookup, Superuser, TenantAdmin};
 use super::routes::{get, put};
 use super::{Routes, Service, targets};
 
@@ -43,8 +43,8 @@ impl From<BundleError> for AdminError {
     }
 }
 
-/// `tenant/namespace/range` of every bundle that is served, with the HTTP address of its broker. The only broker of its cluster
-/// serves all of them, and lists none.
+/// Maps every owned bundle (`tenant/namespace/range`) to its broker's HTTP address. A single-broker
+/// deployment serves all bundles and returns an empty map.
 async fn served(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {
     match &service.cluster {
         Some(cluster) => Ok(Json(cluster.owners().await?)),
@@ -56,9 +56,10 @@ async fn list(service: Service, Namespace(name): Namespace) -> AdminResult<Json<
     Ok(Json(targets::bundles(&service, &name).await?))
 }
 
-/// The bundle of the path, if it is one.
+/// Parses a bundle range from the request path. Returns 412 unless the range is a current bundle of the
+/// namespace.
 async fn parse(service: &BrokerService, name: &NamespaceName, bundle: &str) -> AdminResult<BundleRange> {
-    let unknown = || AdminError::precondition(format!("{bundle} is no bundle of namespace {name}"));
+    let unknown = || AdminError::precondition(format!("{bundle} is not a bundle of namespace {name}"));
     let range: BundleRange = bundle.parse().map_err(|_| unknown())?;
     if targets::bundles(service, name).await?.has(range) { Ok(range) } else { Err(unknown()) }
 }
@@ -73,7 +74,8 @@ async fn unload_all(service: Service, Namespace(name): Namespace) -> AdminResult
     for range in bundles.all() {
         match cluster.owner_of(&name, range).await? {
             Some(owner) if owner == service.advertised => match cluster.unload(&name, range, None).await {
-                // Moved or split meanwhile: its topics were closed then.
+                // `NotHere` means that the bundle was moved or split in the meantime, which already closed
+                // its topics.
                 Ok(()) | Err(BundleError::NotHere(_)) => {}
                 Err(error) => return Err(error.into()),
             },
@@ -105,7 +107,7 @@ async fn unload(
         return Ok(redirect);
     }
     if cluster.owner_of(&name, range).await?.is_none() {
-        // Without an owner it is as good as unloaded.
+        // A bundle without an owner is already unloaded.
         return Ok(NoContent.into_response());
     }
     cluster.unload(&name, range, params.get("destinationBroker")).await?;
@@ -123,12 +125,12 @@ async fn split(
     let range = parse(&service, &name, &bundle).await?;
     let cuts = split_at(&params, &body, range)?;
     let Some(cluster) = &service.cluster else {
-        return split_alone(&service, &name, range, &cuts).await.map(IntoResponse::into_response);
+        return split_standalone(&service, &name, range, &cuts).await.map(IntoResponse::into_response);
     };
     if let Some(redirect) = to_owner(&service, cluster, &name, range, &uri).await? {
         return Ok(redirect);
     }
-    // Only its owner can split a bundle: one without an owner is claimed first.
+    // Only its owner can split a bundle, so an unowned bundle is acquired first.
     if cluster.owner_of(&name, range).await?.is_none() {
         cluster.acquire(&name, range).await?;
     }
@@ -146,8 +148,8 @@ async fn split(
     Ok(NoContent.into_response())
 }
 
-/// The only broker of a cluster keeps all parts.
-async fn split_alone(
+/// Splits a bundle in a single-broker deployment, where only the stored boundaries change and no topic moves.
+async fn split_standalone(
     service: &BrokerService,
     name: &NamespaceName,
     range: BundleRange,
@@ -158,8 +160,9 @@ async fn split_alone(
         for at in cuts {
             let hashes = service.topics.hashes(name, rest);
             let cut = at.boundary(rest, hashes).and_then(|at| Some((policies.bundles.split(rest, at)?, at)));
-            let (bundles, boundary) =
-                cut.ok_or_else(|| StoreError::Invalid(format!("bundle {name}/{rest} cannot be cut there")))?;
+            let (bundles, boundary) = cut.ok_or_else(|| {
+                StoreError::Invalid(format!("bundle {name}/{rest} cannot be split at that position"))
+            })?;
             policies.bundles = bundles;
             rest = policies.bundles.of_hash(boundary);
         }
@@ -169,7 +172,7 @@ async fn split_alone(
     Ok(NoContent)
 }
 
-/// Where to split the bundle, ascending.
+/// Returns the split points that the request asks for, in ascending order.
 fn split_at(params: &Params, body: &Body, range: BundleRange) -> AdminResult<Vec<SplitAt>> {
     match params.get("splitAlgorithmName").unwrap_or("range_equally_divide") {
         "range_equally_divide" => Ok(vec![SplitAt::Middle]),
@@ -180,12 +183,15 @@ fn split_at(params: &Params, body: &Body, range: BundleRange) -> AdminResult<Vec
             hashes.sort_unstable();
             hashes.dedup();
             match hashes.is_empty() {
-                true => Err(AdminError::precondition(format!("name hashes inside of {range} to cut it at"))),
+                true => Err(AdminError::precondition(format!(
+                    "specified_positions_divide needs at least one hash inside {range} in the request body"
+                ))),
                 false => Ok(hashes.into_iter().map(SplitAt::Hash).collect()),
             }
         }
         other => Err(AdminError::precondition(format!(
-            "{other} is not offered; use range_equally_divide, topic_count_equally_divide or specified_positions_divide"
+            "split algorithm {other} is not supported; use range_equally_divide, \
+             topic_count_equally_divide or specified_positions_divide"
         ))),
     }
 }
@@ -198,7 +204,8 @@ struct HashPositions {
     topic_hash_positions: BTreeMap<String, u32>,
 }
 
-/// Where a bundle's topics lie in it, to choose where to cut: all, or those that are named, with their partitions.
+/// Returns the hash positions of a bundle's topics, which help to choose split points. If the query names
+/// topics, only those and their partitions are included.
 async fn positions(
     service: Service,
     Namespace(name): Namespace,
@@ -219,7 +226,7 @@ async fn positions(
     Ok(Json(HashPositions { namespace: name.to_string(), bundle, topic_hash_positions }))
 }
 
-/// Brokers call it at the next owner of a bundle that they hand over.
+/// Handles a bundle handover: the previous owner calls this on the broker that is to own the bundle next.
 async fn take_over(
     service: Service,
     Namespace(name): Namespace,
@@ -227,16 +234,18 @@ async fn take_over(
     body: Body,
 ) -> AdminResult<NoContent> {
     let request: HandOver = body.json()?;
-    let unknown = |_| AdminError::precondition(format!("{bundle} is no range of hashes"));
+    let unknown = |_| AdminError::precondition(format!("{bundle} is not a valid bundle range"));
     let range: BundleRange = bundle.parse().map_err(unknown)?;
     let Some(cluster) = &service.cluster else {
-        return Err(AdminError::precondition("the only broker of a cluster takes no bundles from others"));
+        return Err(AdminError::precondition(
+            "a standalone broker cannot take over bundles from other brokers",
+        ));
     };
     cluster.take_over(&name, range, request).await?;
     Ok(NoContent)
 }
 
-/// The redirect to the bundle's owner, if that is another broker.
+/// Returns a redirect to the bundle's owner if that is another broker.
 async fn to_owner(
     service: &BrokerService,
     cluster: &Arc<Cluster>,

@@ -1,4 +1,4 @@
-//! `/clusters`: the records of clusters, and which of them are peers.
+//! Serves `/clusters`, which manages cluster records and their peer lists.
 
 use axum::Json;
 use axum::response::NoContent;
@@ -6,9 +6,9 @@ use magnetar_broker_core::namespace::ClusterData;
 use magnetar_common::layout;
 use serde_json::{Value, json};
 
-use super::error::{AdminError, AdminResult, not_part};
+use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{Body, InPath, Params};
-use super::routes::Need::{Login, Superuser};
+use super::routes::Requirement::{Login, Superuser};
 use super::routes::get;
 use super::{Routes, Service};
 
@@ -42,10 +42,11 @@ async fn update(service: Service, InPath(name): InPath<String>, body: Body) -> A
     Ok(NoContent)
 }
 
-/// Property of the record.
+/// The property of a cluster record that lists its peer clusters.
 const PEERS: &str = "peerClusterNames";
 
-/// The clusters to which clients are sent whose namespace is served there and not here.
+/// Returns a cluster's peers: the clusters to which clients are redirected if their namespace is served there
+/// instead of here.
 async fn peers(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<Value>> {
     let Json(mut cluster) = read(service, InPath(name)).await?;
     Ok(Json(cluster.others.remove(PEERS).filter(Value::is_array).unwrap_or_else(|| json!([]))))
@@ -55,7 +56,7 @@ async fn set_peers(service: Service, InPath(name): InPath<String>, body: Body) -
     let mut names: Vec<String> = body.optional_json()?.unwrap_or_default();
     names.retain(|name| !name.is_empty());
     if names.contains(&name) {
-        return Err(AdminError::precondition(format!("cluster {name} is no peer of itself")));
+        return Err(AdminError::precondition(format!("cluster {name} cannot be its own peer")));
     }
     service.store.check_clusters(&names).await?;
     service.store.set_cluster_property(&name, PEERS, names.into()).await?;
@@ -70,21 +71,23 @@ async fn migration(service: Service, InPath(name): InPath<String>) -> AdminResul
 async fn migrate(service: Service, InPath(name): InPath<String>, params: Params) -> AdminResult<NoContent> {
     service.store.check_clusters(&[name]).await?;
     match params.flag("migrated") {
-        true => Err(not_part("the migration between clusters")),
+        true => Err(not_implemented("migration between clusters")),
         false => Ok(NoContent),
     }
 }
 
 async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {
     if name == service.config.cluster {
-        return Err(AdminError::precondition(format!("cluster {name} is the one this broker serves")));
+        return Err(AdminError::precondition(format!(
+            "cluster {name} cannot be deleted, because this broker belongs to it"
+        )));
     }
     if !service.store.isolation(&name).await?.is_empty() {
         return Err(AdminError::precondition(format!(
             "cluster {name} has isolation policies; delete them first"
         )));
     }
-    // Otherwise a new cluster of that name would have them.
+    // The failure domains are deleted too; otherwise a new cluster with the same name would inherit them.
     for domain in service.store.failure_domains(&name).await?.into_keys() {
         let key = format!("{}/{domain}", layout::failure_domains(&name));
         service.store.delete_setting(&key, &format!("failure domain {domain}")).await?;

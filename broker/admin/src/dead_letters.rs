@@ -1,4 +1,5 @@
-//! Dead letters: the policy of one subscription, and storing entries for other brokers. Pulsar does not have these paths.
+//! Serves a subscription's dead-letter policy, and stores dead letters on behalf of other brokers. Pulsar
+//! does not have these paths.
 
 use axum::Extension;
 use axum::body::{Body as RawBody, to_bytes};
@@ -12,25 +13,25 @@ use serde_json::{Map, Value};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Params, Subscription, Topic};
-use super::policies::{object_at, or_nothing};
-use super::routes::Need::{Broker, TenantAdmin};
+use super::policies::{object_at, or_no_content};
+use super::routes::Requirement::{Broker, TenantAdmin};
 use super::routes::{get, put};
 use super::{Routes, Service, targets};
 
-/// An entry is a message with metadata in front.
+/// Allowance for an entry's metadata, on top of the maximum message size.
 const METADATA_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn routes() -> Routes {
-    let of_subscription = Routes::new().route(
+    let subscription_routes = Routes::new().route(
         "/deadLetterPolicy",
         get(TenantAdmin, read).put(TenantAdmin, write).post(TenantAdmin, write).delete(TenantAdmin, remove),
     );
     Routes::new()
         .route("/{tenant}/{namespace}/{topic}/entry", put(Broker, store))
-        .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", of_subscription)
+        .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", subscription_routes)
 }
 
-/// 204 while it has none of its own.
+/// Returns a subscription's own dead-letter policy, or 204 if it has none.
 async fn read(
     service: Service,
     Topic(topic): Topic,
@@ -39,10 +40,10 @@ async fn read(
     let own = service.store.topic_policies(&topic).await?;
     let policy =
         own.and_then(|mut record| record.get_mut(DEAD_LETTER_POLICIES)?.as_object_mut()?.remove(&name));
-    Ok(or_nothing(policy))
+    Ok(or_no_content(policy))
 }
 
-/// The subscription need not exist yet.
+/// Sets a subscription's dead-letter policy. The subscription does not need to exist yet.
 async fn write(
     service: Service,
     Extension(caller): Extension<Caller>,
@@ -61,7 +62,8 @@ async fn write(
     Ok(NoContent)
 }
 
-/// The broker stores dead letters with its own rights, so the caller who names their topic must be allowed to produce there.
+/// Checks that the caller may produce to the dead-letter topic named in `policy`. The check is needed here
+/// because the broker later writes dead letters with its own permissions.
 pub(super) async fn check_target(
     service: &BrokerService,
     caller: &Caller,
@@ -92,8 +94,9 @@ async fn remove(
     Ok(NoContent)
 }
 
-/// Stores an entry (from 0x0e01 on) in a topic of this broker, for another broker. A missing topic is created, and the
-/// `subscription` first. Answers the entry's position.
+/// Stores an entry (starting at its magic number 0x0e01) in a topic of this broker on behalf of another
+/// broker, and returns its position. A missing topic is created, and the `subscription` named in the query is
+/// created before the entry is stored.
 async fn store(service: Service, Topic(topic): Topic, params: Params, body: RawBody) -> AdminResult<String> {
     let bytes_max = service.config.max_message_bytes + METADATA_BYTES_MAX;
     let entry =

@@ -1,4 +1,5 @@
-//! Changes run detached from their callers: half an unload would leave topics closed and their bundle without an owner.
+//! Runs modifying requests to completion even if the caller disconnects. An interrupted unload, for example,
+//! would leave topics closed and their bundle without an owner.
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -7,15 +8,16 @@ use axum::response::{IntoResponse, Response};
 
 use super::error::AdminError;
 
-/// The server drops a handler whose connection has ended, but not a task that the handler has spawned. Reads may be dropped.
+/// Runs every request except GET and HEAD in its own task. The HTTP server cancels a handler when its
+/// connection closes, but not a task that the handler spawned.
 pub(super) async fn detached(request: Request, next: Next) -> Response {
     if matches!(*request.method(), Method::GET | Method::HEAD) {
         return next.run(request).await;
     }
     let change = tokio::spawn(next.run(request));
     change.await.unwrap_or_else(|error| {
-        tracing::error!(%error, "a call of the admin REST ended without an outcome");
-        let reason = "the call ended without an outcome; look at what it was to change, then try again";
+        tracing::error!(%error, "the task of an admin request panicked or was cancelled; responding with 500");
+        let reason = "the request failed unexpectedly and may be partly applied; check the current state, then retry";
         AdminError::new(StatusCode::INTERNAL_SERVER_ERROR, reason).into_response()
     })
 }
@@ -57,7 +59,7 @@ mod tests {
             .expect("a request");
         in_the_middle.await.expect("the call begins");
         drop(caller);
-        // The server stops when it has no connection left: it has seen the end of this one.
+        // The server stops only when no connection is left, so afterwards it has noticed the disconnect.
         stop.send(()).expect("it runs");
         server.await.expect("no panic").expect("it stops");
         hung_up.send(()).expect("the change still waits");

@@ -1,4 +1,4 @@
-//! `/brokers/configuration`: settings of all brokers that operators change while they run.
+//! Serves `/brokers/configuration`, the cluster-wide broker settings that operators can change at run time.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use magnetar_broker_core::namespace::BrokerSettings;
 
 use super::error::AdminResult;
 use super::extract::InPath;
-use super::routes::Need::Superuser;
+use super::routes::Requirement::Superuser;
 use super::routes::{delete, get, post};
 use super::{Routes, Service};
 

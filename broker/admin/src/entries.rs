@@ -1,4 +1,4 @@
-//! Single entries: peeked from a backlog, read by position, found by time.
+//! Serves single entries of a topic: peeked from a backlog, read by position, or found by publish time.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -20,16 +20,17 @@ use serde_json::{Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Last, Params, Subscription, Topic};
 use super::message_id::MessageId;
-use super::routes::Need::Consume;
+use super::routes::Requirement::Consume;
 use super::routes::{get, put};
 use super::{Routes, Service, header_names, message_id, targets};
 
-/// A longer key or producer name is left out of the headers, and so are longer properties. An unread answer keeps its headers in
-/// memory, and HTTP clients accept less than this.
+/// Maximum size of a response header value. A longer key, producer name or property set is omitted, because
+/// an unread response keeps its headers in memory and HTTP clients accept less than this anyway.
 const HEADER_BYTES_MAX: usize = 256 << 10;
 
-/// The body is handed over in pieces, so that the HTTP server never copies all of it into a buffer of its own.
-const PIECE_BYTES: usize = 64 << 10;
+/// Size of the chunks in which a payload is streamed, so that the HTTP server never copies the whole payload
+/// into its own buffer.
+const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -55,7 +56,7 @@ async fn peek(
     let handle = targets::load(&service, &topic).await?;
     let found = handle.peek_as(&subscription, n, Form::Uncompressed).await?;
     let entry = found.ok_or_else(|| AdminError::not_found(format!("message {n} of the backlog")))?;
-    answer(&handle, entry).await
+    entry_response(&handle, entry).await
 }
 
 async fn read(
@@ -66,7 +67,7 @@ async fn read(
     let position = Position { ledger_id: LedgerId(ledger), entry_id: EntryId(entry) };
     let handle = targets::load(&service, &topic).await?;
     let found = handle.read_as(position, Form::Uncompressed).await?;
-    answer(&handle, found.ok_or_else(|| AdminError::not_found(format!("entry {position}")))?).await
+    entry_response(&handle, found.ok_or_else(|| AdminError::not_found(format!("entry {position}")))?).await
 }
 
 async fn find_by_time(
@@ -78,19 +79,21 @@ async fn find_by_time(
     Ok(Json(message_id::to_json(&topic, found)))
 }
 
-/// The n-th message from one end of what is stored.
+/// Returns the n-th stored entry of a topic, counted from the earliest or the latest.
 async fn examine(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Response> {
     let from_latest = match params.get("initialPosition") {
         None | Some("latest") => true,
         Some("earliest") => false,
         Some(other) => {
             return Err(AdminError::precondition(format!(
-                "{other} is no end of a topic; use earliest or latest"
+                "invalid initialPosition {other}; use earliest or latest"
             )));
         }
     };
     let n = params.get("messagePosition").map_or(Ok(1), str::parse::<u64>);
-    let n = n.map_err(|_| AdminError::precondition("messagePosition is a whole number from 1"))?.max(1);
+    let n = n
+        .map_err(|_| AdminError::precondition("messagePosition must be a whole number, starting at 1"))?
+        .max(1);
     let handle = targets::load(&service, &topic).await?;
     let mut ledgers = ledgers(&handle.internal_stats().await?);
     if from_latest {
@@ -101,15 +104,18 @@ async fn examine(service: Service, Topic(topic): Topic, params: Params) -> Admin
         if before < entries {
             let entry_id = EntryId(if from_latest { entries - 1 - before } else { before });
             let found = handle.read_as(Position { ledger_id, entry_id }, Form::Uncompressed).await?;
-            return answer(&handle, found.ok_or_else(|| AdminError::not_found(format!("message {n}")))?)
-                .await;
+            return entry_response(
+                &handle,
+                found.ok_or_else(|| AdminError::not_found(format!("message {n}")))?,
+            )
+            .await;
         }
         before -= entries;
     }
     Err(AdminError::not_found(format!("message {n}")))
 }
 
-/// About how many bytes are stored from a message on.
+/// Returns an estimate of the bytes stored from the given message to the end of the topic.
 async fn size_from(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<u64>> {
     let first = body.json::<MessageId>()?.entry()?;
     let first = first.map_or(Position::new(LedgerId(0), EntryId::ZERO), |(position, _)| position);
@@ -122,13 +128,13 @@ async fn size_from(service: Service, Topic(topic): Topic, body: Body) -> AdminRe
     Ok(Json(ledgers(&stats).into_iter().map(from_there).sum()))
 }
 
-/// Each with its entries and bytes, oldest first.
+/// Returns the id, entry count and size in bytes of each ledger, oldest first.
 fn ledgers(stats: &InternalStats) -> Vec<(LedgerId, u64, u64)> {
     let of = |ledger: &LedgerInternalStats| {
         Some((LedgerId::from_wire(ledger.ledger_id)?, ledger.entries, ledger.size))
     };
     let mut ledgers: Vec<_> = stats.ledgers.iter().filter_map(of).collect();
-    // The one in use has no end yet.
+    // The open ledger has no totals in its metadata yet, so the current counters are used.
     if let Some((_, entries, size)) = ledgers.last_mut()
         && *entries == 0
     {
@@ -137,16 +143,18 @@ fn ledgers(stats: &InternalStats) -> Vec<(LedgerId, u64, u64)> {
     ledgers
 }
 
-/// How many messages an entry holds.
+/// Returns the number of messages in an entry.
 pub(super) fn messages_in(entry: &PeekedEntry) -> AdminResult<u32> {
     Ok(message::summarize_entry(&entry.headers_and_payload).map_err(AdminError::internal)?.num_messages)
 }
 
-/// Answers with the payload of an entry that was read as [`Form::Uncompressed`]. The metadata becomes headers.
-async fn answer(topic: &Handle, entry: Entry) -> AdminResult<Response> {
+/// Builds a response from an entry that was read as [`Form::Uncompressed`]: the payload becomes the body, and
+/// the metadata becomes headers.
+async fn entry_response(topic: &Handle, entry: Entry) -> AdminResult<Response> {
     if !Form::Uncompressed.fits(&entry) {
         return Err(AdminError::internal(
-            "the payload is not what its metadata says, or is larger than 64 MiB",
+            "cannot decompress the message: its payload does not match its metadata, or is larger than 64 \
+             MiB",
         ));
     }
     let payload = entry::split(&entry.bytes).map_err(AdminError::internal)?.payload;
@@ -155,17 +163,17 @@ async fn answer(topic: &Handle, entry: Entry) -> AdminResult<Response> {
     };
     let mut headers = topic.converter().await?.run(entry, describe).await?.map_err(AdminError::internal)?;
     headers.insert(header::CONTENT_LENGTH, payload.len().into());
-    let starts = (0..payload.len()).step_by(PIECE_BYTES);
+    let starts = (0..payload.len()).step_by(CHUNK_BYTES);
     let pieces =
-        starts.map(move |at| Ok::<_, Infallible>(payload.slice(at..payload.len().min(at + PIECE_BYTES))));
+        starts.map(move |at| Ok::<_, Infallible>(payload.slice(at..payload.len().min(at + CHUNK_BYTES))));
     let body = axum::body::Body::from_stream(futures::stream::iter(pieces));
-    Ok(header_names::as_told((headers, body).into_response()).await)
+    Ok(header_names::with_pulsar_case((headers, body).into_response()).await)
 }
 
 fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    // What cannot be in a header (line breaks in a key, say) is left out.
+    // A value that is not valid in an HTTP header, such as a key with a line break, is omitted.
     let mut set = |name: &'static str, value: String| {
         if value.len() <= HEADER_BYTES_MAX
             && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
@@ -185,7 +193,7 @@ fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
         set("x-pulsar-partition-key-b64-encoded", metadata.partition_key_b64_encoded().to_string());
     }
     if let Some(count) = metadata.num_messages_in_batch {
-        // Its presence tells that the payload is a batch.
+        // Clients treat the payload as a batch if this header is present.
         set("x-pulsar-num-batch-message", count.to_string());
         set("x-pulsar-batch-size", metadata.uncompressed_size().to_string());
     }
@@ -198,7 +206,7 @@ fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
     headers
 }
 
-/// Escapes everything but ASCII: clients decode other characters in headers differently.
+/// Escapes all non-ASCII characters in JSON text, because clients disagree on how to decode them in headers.
 fn ascii(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for letter in json.chars() {

@@ -1,4 +1,5 @@
-//! Errors of the admin API: a status code and `{"reason": …}`, as Pulsar's tools expect.
+//! Defines the errors of the admin API. Each becomes a status code and `{"reason": …}`, as Pulsar's tools
+//! expect.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -15,7 +16,8 @@ use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use serde_json::json;
 
-/// A refused or failed call. The reason says what to do next. Layers find it among the extensions of its response.
+/// The error of a rejected or failed admin request. The reason should say what to do next. Middleware can
+/// read the error from the response's extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct AdminError {
     status: StatusCode,
@@ -32,38 +34,39 @@ impl std::fmt::Display for AdminError {
 pub(crate) type AdminResult<T> = Result<T, AdminError>;
 
 impl AdminError {
-    /// 404: what the path names does not exist.
+    /// Returns a 404 error with the reason "`what` does not exist".
     pub(super) fn not_found(what: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("{what} does not exist"))
     }
 
-    /// 409: it exists already, or something still depends on it.
+    /// Returns a 409 error: the resource already exists, or something still depends on it.
     pub(super) fn conflict(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, reason)
     }
 
-    /// 412: a name or the state of things forbids it.
+    /// Returns a 412 error: a name is invalid, or the current state forbids the operation.
     pub(super) fn precondition(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::PRECONDITION_FAILED, reason)
     }
 
-    /// 400: the body cannot be used.
+    /// Returns a 400 error: the request's body, query or path is invalid.
     pub(super) fn bad_request(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, reason)
     }
 
-    /// 500: a damaged record, or a bug.
+    /// Logs and returns a 500 error, for a corrupt record or a bug.
     pub(super) fn internal(error: impl std::fmt::Display) -> Self {
         Self::failed(StatusCode::INTERNAL_SERVER_ERROR, error)
     }
 
-    /// Logged here: the caller of the API is the only one above.
+    /// Logs a server-side failure and returns it as an error. It is logged here because no other layer
+    /// handles it before the client.
     fn failed(status: StatusCode, error: impl std::fmt::Display) -> Self {
-        tracing::warn!(%error, "admin call failed");
+        tracing::warn!(%error, "admin request failed; returning the error to the caller");
         Self::new(status, error.to_string())
     }
 
-    /// Adds what to do.
+    /// Appends a hint about what to do next to the reason.
     pub(super) fn with_hint(self, hint: impl std::fmt::Display) -> Self {
         Self::new(self.status, format!("{}; {hint}", self.reason))
     }
@@ -72,7 +75,8 @@ impl AdminError {
         self.status == StatusCode::NOT_FOUND
     }
 
-    /// A topic moves, or a broker or a bookie is away or busy: the same call may work soon.
+    /// Returns whether a retry may succeed soon, because a topic is moving or a broker or bookie is
+    /// unavailable or busy.
     pub(super) fn is_transient(&self) -> bool {
         matches!(
             self.status,
@@ -85,8 +89,8 @@ impl AdminError {
     }
 }
 
-/// 501: a part of Pulsar that Magnetar does not have.
-pub(super) fn not_part(what: &str) -> AdminError {
+/// Returns a 501 error for a Pulsar feature that Magnetar does not implement.
+pub(super) fn not_implemented(what: &str) -> AdminError {
     AdminError::new(
         StatusCode::NOT_IMPLEMENTED,
         format!("{what} is not part of Magnetar; nothing was changed"),
@@ -94,11 +98,11 @@ pub(super) fn not_part(what: &str) -> AdminError {
 }
 
 impl From<PeerAnswer> for AdminError {
-    /// The refusal of another broker, passed on.
+    /// Converts another broker's error response, keeping its status and reason.
     fn from(answer: PeerAnswer) -> Self {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let said: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
-        let reason = said.as_ref().and_then(|said| said["reason"].as_str()).map(str::to_owned);
+        let body: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
+        let reason = body.as_ref().and_then(|body| body["reason"].as_str()).map(str::to_owned);
         Self::new(status, reason.unwrap_or_else(|| String::from_utf8_lossy(&answer.body).into_owned()))
     }
 }

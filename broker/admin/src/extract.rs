@@ -1,4 +1,4 @@
-//! The parts of a request, parsed once: names in the path, the query, the body. Handlers take them as arguments.
+//! Defines the extractors that parse a request's path, query and body into handler arguments.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -16,35 +16,36 @@ use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, AdminResult};
 
-/// `{tenant}` of the path.
+/// The validated `{tenant}` path parameter.
 pub(super) struct Tenant(pub(super) String);
 
-/// The domain that the route names; persistent where it names none.
-pub(super) struct OfDomain(pub(super) Domain);
+/// The topic domain of the matched route; persistent if the route names none.
+pub(super) struct RouteDomain(pub(super) Domain);
 
-/// The scheme of the topics that the route names.
+/// The topic name scheme of the matched route, such as `persistent` or `segment`.
 pub(super) struct Scheme(pub(super) &'static str);
 
-/// `{tenant}/{namespace}` of the path.
+/// The namespace named by the `{tenant}/{namespace}` path parameters.
 pub(super) struct Namespace(pub(super) NamespaceName);
 
-/// `{tenant}/{namespace}/{topic}` of the path, in the scheme of the route. The topic's local
-/// name is decoded exactly once.
+/// The topic named by `{tenant}/{namespace}/{topic}` in the path, with the route's scheme. The local name is
+/// percent-decoded exactly once.
 pub(super) struct Topic(pub(super) TopicName);
 
-/// Other parameters of the path.
+/// The path parameters deserialized as `T`, for names that have no dedicated extractor.
 pub(super) struct InPath<T>(pub(super) T);
 
-/// The last parameter of the path.
+/// The last path parameter, parsed as `T`.
 pub(super) struct Last<T>(pub(super) T);
 
-/// `{subscription}` of the path. Any name is accepted, so that every stored subscription can be inspected and deleted.
+/// The `{subscription}` path parameter. Any non-empty name is accepted, so that every stored subscription can
+/// be inspected and deleted.
 pub(super) struct Subscription(pub(super) String);
 
-/// The query.
+/// The query parameters of a request.
 pub(super) struct Params(HashMap<String, String>);
 
-/// The body. Its content type does not count: tools send JSON under several.
+/// The request body. Its content type is ignored, because tools send JSON under several types.
 pub(super) struct Body(Bytes);
 
 #[derive(Deserialize)]
@@ -64,8 +65,8 @@ where
     }
 }
 
-/// A name that users choose freely. Java's clients write a space in it as a plus, and a plus as `%2B`.
-/// Read from the undecoded path: the router's parameters no longer tell the two apart.
+/// Decodes a user-chosen name from the path parameter `which`. Java clients encode a space as `+` and a plus
+/// as `%2B`. The router's decoded parameters cannot distinguish the two, so the raw path is read.
 fn free_name(parts: &Parts, which: &str) -> AdminResult<String> {
     let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str).split('/');
     let path = parts.extensions.get::<OriginalUri>().map_or(&parts.uri, |OriginalUri(uri)| uri).path();
@@ -94,10 +95,10 @@ impl<T: FromStr, S: Send + Sync> FromRequestParts<S> for Last<T> {
         let params = RawPathParams::from_request_parts(parts, state).await;
         let params = params.map_err(|rejection| AdminError::bad_request(rejection.body_text()))?;
         let (name, text) =
-            params.iter().last().ok_or_else(|| AdminError::internal("a path without parameters"))?;
+            params.iter().last().ok_or_else(|| AdminError::internal("the route has no path parameters"))?;
         text.parse()
             .map(Self)
-            .map_err(|_| AdminError::bad_request(format!("{text:?} is no {name}; write a whole number")))
+            .map_err(|_| AdminError::bad_request(format!("invalid {name} {text:?}; expected a whole number")))
     }
 }
 
@@ -111,7 +112,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Tenant {
     }
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for OfDomain {
+impl<S: Send + Sync> FromRequestParts<S> for RouteDomain {
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
@@ -160,7 +161,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Subscription {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
         let subscription = free_name(parts, "{subscription}")?;
         if subscription.is_empty() {
-            return Err(AdminError::precondition("the subscription's name must not be empty"));
+            return Err(AdminError::precondition("the subscription name must not be empty"));
         }
         Ok(Self(subscription))
     }
@@ -177,7 +178,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
     }
 }
 
-/// Returns 412 unless a new subscription may have this name.
+/// Returns 412 unless `name` is valid for a new subscription.
 pub(super) fn check_new_subscription(name: &str) -> AdminResult<()> {
     check_subscription_name(name).map_err(|error| AdminError::precondition(error.to_string()))
 }
@@ -187,7 +188,7 @@ impl Params {
         self.0.get(name).map(String::as_str)
     }
 
-    /// False unless it says `true`.
+    /// Returns whether the query parameter `name` is `true`, ignoring case.
     pub(super) fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
@@ -210,16 +211,17 @@ impl<S: Send + Sync> FromRequest<S> for Body {
 
 impl Body {
     pub(super) fn text(&self) -> AdminResult<&str> {
-        std::str::from_utf8(&self.0).map_err(|_| AdminError::bad_request("the body is no text"))
+        std::str::from_utf8(&self.0)
+            .map_err(|_| AdminError::bad_request("the request body is not valid UTF-8"))
     }
 
-    /// The body as JSON of type `T`.
+    /// Parses the body as JSON of type `T`. Returns 400 on failure.
     pub(super) fn json<T: DeserializeOwned>(&self) -> AdminResult<T> {
         serde_json::from_slice(&self.0)
-            .map_err(|error| AdminError::bad_request(format!("the body is not as expected: {error}")))
+            .map_err(|error| AdminError::bad_request(format!("invalid request body: {error}")))
     }
 
-    /// `None` for no body and for `null`.
+    /// Parses the body as JSON. Returns `None` for an empty body and for `null`.
     pub(super) fn optional_json<T: DeserializeOwned>(&self) -> AdminResult<Option<T>> {
         if self.0.iter().all(u8::is_ascii_whitespace) {
             return Ok(None);

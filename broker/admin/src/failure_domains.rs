@@ -1,5 +1,5 @@
-//! `/clusters/{cluster}/failureDomains`: brokers that are likely to fail together. Namespaces of an anti-affinity group are kept
-//! apart by them.
+//! Serves `/clusters/{cluster}/failureDomains`: groups of brokers that are likely to fail together. The
+//! namespaces of an anti-affinity group are spread over these domains.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath};
-use super::routes::Need::Superuser;
+use super::routes::Requirement::Superuser;
 use super::routes::get;
 use super::{Routes, Service};
 
@@ -34,7 +34,7 @@ impl DomainPath {
         format!("{}/{}", layout::failure_domains(&self.cluster), self.domain)
     }
 
-    fn called(&self) -> String {
+    fn description(&self) -> String {
         format!("failure domain {} of cluster {}", self.domain, self.cluster)
     }
 }
@@ -53,23 +53,23 @@ async fn list(
 
 async fn read(service: Service, InPath(path): InPath<DomainPath>) -> AdminResult<Json<FailureDomain>> {
     let found = all(&service, &path.cluster).await?.remove(&path.domain);
-    found.map(Json).ok_or_else(|| AdminError::not_found(path.called()))
+    found.map(Json).ok_or_else(|| AdminError::not_found(path.description()))
 }
 
-/// A broker is in one domain at most.
+/// Creates or replaces a failure domain. Returns 409 if one of its brokers is already in another domain.
 async fn write(service: Service, InPath(path): InPath<DomainPath>, body: Body) -> AdminResult<NoContent> {
     let wanted: FailureDomain = body.json()?;
     service.store.check_clusters(std::slice::from_ref(&path.cluster)).await?;
     match service.store.set_failure_domain(&path.cluster, &path.domain, &wanted).await? {
         Ok(()) => Ok(NoContent),
         Err(taken) => Err(AdminError::conflict(format!(
-            "broker {} is in failure domain {} already",
+            "broker {} is already in failure domain {}",
             taken.broker, taken.domain
         ))),
     }
 }
 
 async fn remove(service: Service, InPath(path): InPath<DomainPath>) -> AdminResult<NoContent> {
-    service.store.delete_setting(&path.key(), &path.called()).await?;
+    service.store.delete_setting(&path.key(), &path.description()).await?;
     Ok(NoContent)
 }

@@ -1,4 +1,4 @@
-//! Calls about a partitioned topic: repeated for each partition, at its owner.
+//! Forwards a request about a partitioned topic to the owner of each partition.
 
 use axum::body::to_bytes;
 use axum::extract::Request;
@@ -14,8 +14,9 @@ use magnetar_common::topic_name::TopicName;
 use super::error::{AdminError, AdminResult};
 use super::targets;
 
-/// `rest` is what follows the topic's name in the path. Answers with the first refusal that is one for every partition:
-/// a partition that is already as wanted is no failure as long as another one was not.
+/// Repeats a request for every partition; `rest` is the part of the path after the topic name. Returns the
+/// first error response, if any. A 404 or 409 counts as an error only if no partition succeeded, because such
+/// a partition is already in the requested state.
 pub(super) async fn to_partitions(
     service: &BrokerService,
     topic: &TopicName,
@@ -39,7 +40,7 @@ pub(super) async fn to_partitions(
                 .map_err(AdminError::from)
         }
     };
-    let answers: Vec<PeerAnswer> = stream::iter(targets::of_topic(service, topic).await?)
+    let answers: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)
         .map(call)
         .buffered(targets::TOPICS_AT_A_TIME)
         .try_collect()

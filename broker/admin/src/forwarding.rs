@@ -1,9 +1,10 @@
-//! Forwards calls to other brokers for callers that cannot reach them.
+//! Proxies requests to other brokers for clients that cannot reach those brokers.
 //!
-//! Brokers behind published ports, a load balancer or a tunnel have names that mean nothing outside. A caller that dials
-//! this broker by its advertised address can dial the others too, and is redirected, as Pulsar's tools expect. For all others the
-//! call is made here and its answer passed on. Brokers dial each other by their advertised addresses, so a call is forwarded once
-//! at most.
+//! Behind published ports, a load balancer or a tunnel, the brokers' advertised addresses are unreachable
+//! from outside. A client that connects to this broker's advertised address can reach the others too, so it
+//! is redirected, as Pulsar's tools expect. For any other client, this broker sends the request itself and
+//! relays the response. Brokers connect to each other by their advertised addresses, so a request is proxied
+//! at most once.
 
 use std::io;
 use std::sync::Arc;
@@ -24,14 +25,16 @@ use magnetar_common::net::Link;
 use super::error::{AdminError, AdminResult};
 use super::redirect::Redirect;
 
-/// The timeout for the head of another broker's answer. It is longer than any admin call takes there.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the response headers from another broker. It is longer than any admin request takes there.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A page's script says so with this header: a browser would not let it follow to another origin.
-const FROM_A_SCRIPT: &str = "x-requested-with";
-/// Headers of one connection (RFC 9110, 7.6.1), and those that are written anew for the next.
-const OF_A_CONNECTION: [&str; 12] = [
-    FROM_A_SCRIPT,
+/// The header that marks a request from a web page's script. Such a request is always proxied, because a
+/// browser would block a cross-origin redirect.
+const SCRIPT_HEADER: &str = "x-requested-with";
+/// Headers that are not forwarded: hop-by-hop headers (RFC 9110, 7.6.1) and those that are regenerated for
+/// the next hop.
+const HOP_BY_HOP_HEADERS: [&str; 12] = [
+    SCRIPT_HEADER,
     ORIGINAL_PRINCIPAL,
     "authorization",
     "connection",
@@ -45,7 +48,8 @@ const OF_A_CONNECTION: [&str; 12] = [
     "upgrade",
 ];
 
-/// Around every handler: follows its redirect to another broker, unless the caller can do that.
+/// Runs the handler and, if it redirects to a broker that the client may be unable to reach, follows the
+/// redirect on the client's behalf.
 pub(super) async fn forward(
     State(service): State<Arc<BrokerService>>,
     request: Request,
@@ -59,9 +63,9 @@ pub(super) async fn forward(
         .filter(|_| is_encrypted)
         .unwrap_or(&service.advertised.http_url);
     if !service.ownership.is_shared()
-        || (came_by(&request, own) && !request.headers().contains_key(FROM_A_SCRIPT))
+        || (uses_advertised_host(&request, own) && !request.headers().contains_key(SCRIPT_HEADER))
     {
-        return as_safe(next.run(request).await, is_encrypted);
+        return keep_tls(next.run(request).await, is_encrypted);
     }
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, super::BODY_BYTES_MAX).await else {
@@ -73,18 +77,20 @@ pub(super) async fn forward(
     let to = answer.extensions().get::<Redirect>().map(|to| service.peers.url(&to.broker, &to.path));
     match to.filter(|url| service.may_follow(url)) {
         Some(url) => follow(&service, kept, body, url).await.into_response(),
-        None => as_safe(answer, is_encrypted),
+        None => keep_tls(answer, is_encrypted),
     }
 }
 
-/// A caller that came with TLS is sent on with TLS only: it takes its credentials along.
-fn as_safe(answer: Response, is_encrypted: bool) -> Response {
+/// Rewrites a redirect to use TLS if the request used TLS, because the client resends its credentials to the
+/// target. Returns 502 if the target has no TLS address.
+fn keep_tls(answer: Response, is_encrypted: bool) -> Response {
     let Some(to) = answer.extensions().get::<Redirect>().filter(|_| is_encrypted) else { return answer };
     match &to.broker.http_url_tls {
         Some(base) => to.clone().at(base),
         None => {
             let reason = format!(
-                "broker {}, which is to answer this, has no TLS; give it --tls-cert",
+                "cannot redirect this HTTPS request: the responsible broker {} has no TLS; start it with \
+                 --tls-cert",
                 to.broker.http_url
             );
             AdminError::new(StatusCode::BAD_GATEWAY, reason).into_response()
@@ -92,14 +98,14 @@ fn as_safe(answer: Response, is_encrypted: bool) -> Response {
     }
 }
 
-/// Whether the caller dialled this broker by its advertised address.
-fn came_by(request: &Request, http_url: &str) -> bool {
-    let told = http_url.parse::<Uri>().ok().and_then(|uri| uri.authority().cloned());
+/// Returns whether the request's Host header matches this broker's advertised address.
+fn uses_advertised_host(request: &Request, http_url: &str) -> bool {
+    let advertised = http_url.parse::<Uri>().ok().and_then(|uri| uri.authority().cloned());
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let dialled = host.and_then(|host| host.parse::<Authority>().ok());
     let parts =
         |authority: &Authority| (authority.host().to_ascii_lowercase(), authority.port_u16().unwrap_or(80));
-    told.is_some() && told.as_ref().map(parts) == dialled.as_ref().map(parts)
+    advertised.is_some() && advertised.as_ref().map(parts) == dialled.as_ref().map(parts)
 }
 
 async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String) -> AdminResult<Response> {
@@ -107,12 +113,11 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String
     for _ in 0..REDIRECTS_MAX {
         let call = tokio::select! {
             answer = call(service, &head, body.clone(), &to) => answer,
-            () = service.clock.sleep(ANSWER_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
+            () = service.clock.sleep(RESPONSE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         };
         let answer = call.map_err(|error| {
             let broker = to.split('/').nth(2).unwrap_or_default();
-            let reason =
-                format!("broker {broker}, which is to answer this, cannot be asked: {error}; try again");
+            let reason = format!("cannot reach the responsible broker {broker}: {error}; retry the request");
             AdminError::new(StatusCode::BAD_GATEWAY, reason)
         })?;
         match redirected(&answer).filter(|next| service.may_follow(next)) {
@@ -120,11 +125,11 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String
             None => return Ok(answer),
         }
     }
-    let reason = "the brokers do not agree on who serves this yet; try again";
+    let reason = "too many redirects: the brokers do not agree on the owner yet; retry the request";
     Err(AdminError::new(StatusCode::BAD_GATEWAY, reason))
 }
 
-/// The same call at another broker. The answer's body is streamed.
+/// Sends the same request to another broker and streams back its response.
 async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &str) -> io::Result<Response> {
     let mut request = Request::builder().method(&head.method);
     if let Some(headers) = request.headers_mut() {
@@ -137,7 +142,7 @@ async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &str) -> i
 }
 
 fn end_to_end(headers: &HeaderMap) -> HeaderMap {
-    let kept = headers.iter().filter(|(name, _)| !OF_A_CONNECTION.contains(&name.as_str()));
+    let kept = headers.iter().filter(|(name, _)| !HOP_BY_HOP_HEADERS.contains(&name.as_str()));
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
@@ -146,17 +151,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_dials_the_address_that_is_told_can_be_sent_on() {
-        let came_by = |host: Option<&str>, told: &str| {
+    fn only_clients_of_the_advertised_address_are_redirected() {
+        let uses_advertised_host = |host: Option<&str>, advertised: &str| {
             let request = host.into_iter().fold(Request::builder(), |r, host| r.header(header::HOST, host));
-            came_by(&request.body(Body::empty()).expect("a request"), told)
+            uses_advertised_host(&request.body(Body::empty()).expect("a request"), advertised)
         };
-        assert!(came_by(Some("Broker-1:8080"), "http://broker-1:8080"));
-        assert!(came_by(Some("[::1]:8080"), "http://[::1]:8080"));
-        assert!(came_by(Some("broker-1"), "http://broker-1:80"));
+        assert!(uses_advertised_host(Some("Broker-1:8080"), "http://broker-1:8080"));
+        assert!(uses_advertised_host(Some("[::1]:8080"), "http://[::1]:8080"));
+        assert!(uses_advertised_host(Some("broker-1"), "http://broker-1:80"));
         for host in [None, Some("broker-1"), Some("broker-1:8081"), Some("localhost:8080"), Some("a b")] {
-            assert!(!came_by(host, "http://broker-1:8080"), "{host:?}");
+            assert!(!uses_advertised_host(host, "http://broker-1:8080"), "{host:?}");
         }
-        assert!(!came_by(None, "no address"));
+        assert!(!uses_advertised_host(None, "no address"));
     }
 }

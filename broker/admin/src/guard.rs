@@ -1,6 +1,7 @@
-//! Logs in the caller of every HTTP request and checks its permission, in front of every handler, redirect and fallback.
+//! Authenticates and authorizes every HTTP request before any handler, redirect or fallback runs.
 //!
-//! Each request is a [`Session`] of its own. A read ends with its session. A change runs to its end and is written to the audit log.
+//! Each request has its own [`Session`]. A read is cancelled when its session ends. A modifying request runs
+//! to completion and is written to the audit log.
 
 use std::sync::Arc;
 
@@ -20,27 +21,29 @@ use magnetar_common::net::Link;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
-use super::routes::{Need, Needs};
+use super::routes::{Requirement, Requirements};
 use super::{request_body, streaming};
 
-/// Handlers find the [`Caller`](magnetar_broker_core::access::Caller) among the request's extensions.
+/// Authenticates and authorizes a request, then runs it. Adds the
+/// [`Caller`](magnetar_broker_core::access::Caller) to the request's extensions for the handlers.
 pub(super) async fn check(
-    State((service, needs)): State<(Arc<BrokerService>, Arc<Needs>)>,
+    State((service, requirements)): State<(Arc<BrokerService>, Arc<Requirements>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let link = request.extensions().get::<Link>().cloned().unwrap_or_default();
-    let mut response = pass(&service, &needs, &link, request, next).await.into_response();
+    let mut response = authorize_and_run(&service, &requirements, &link, request, next).await.into_response();
     if service.access.is_on() && !link.admitted.is_given() {
-        // A stranger's time would end in the middle of one of its next requests.
+        // The connection is still unauthenticated, so its login deadline could otherwise close it in the
+        // middle of a later request.
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }
 
-async fn pass(
+async fn authorize_and_run(
     service: &Arc<BrokerService>,
-    needs: &Needs,
+    requirements: &Requirements,
     link: &Link,
     request: Request,
     next: Next,
@@ -48,16 +51,17 @@ async fn pass(
     let (mut head, body) = request.into_parts();
     let route = head.extensions.get::<MatchedPath>().cloned();
     let route = route.as_ref().map_or("", MatchedPath::as_str);
-    let need = need(needs, route, &head.method);
-    let call = described(&head, route);
-    let admitted = admit(service, link, need, route, &mut head).await.inspect_err(|error| {
-        tracing::info!(from = link.peer, call, reason = error.to_string(), "refused a call");
+    let requirement = requirement(requirements, route, &head.method);
+    let call = describe_request(&head, route);
+    let admitted = admit(service, link, requirement, route, &mut head).await.inspect_err(|error| {
+        tracing::info!(from = link.peer, call, reason = error.to_string(), "rejected an HTTP request");
     })?;
     let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
     let is_read = head.method.is_safe();
     head.extensions.insert(caller.clone());
     let permit = admitted.as_ref().map(|admitted| &admitted.permit);
-    let payer = match permit.and_then(Permit::produced_topic).filter(|_| need == Need::Publish) {
+    let payer = match permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish)
+    {
         Some(topic) => service.payer_of_message(topic).await,
         None => Payer::new(permit.and_then(Permit::tenant), &caller),
     };
@@ -69,7 +73,10 @@ async fn pass(
             response = handling => response,
             ended = session.ended(Renewal::Unsupported) => return Err(ended.into()),
         }
-    } else if matches!(need, Need::Login | Need::Lookup | Need::Publish | Need::Broker) {
+    } else if matches!(
+        requirement,
+        Requirement::Login | Requirement::Lookup | Requirement::Publish | Requirement::Broker
+    ) {
         handling.await
     } else {
         let (response, written) = recording(handling).await;
@@ -86,33 +93,35 @@ struct Admitted {
     permit: Permit,
 }
 
-fn need(needs: &Needs, route: &str, method: &Method) -> Need {
+fn requirement(requirements: &Requirements, route: &str, method: &Method) -> Requirement {
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    match needs.get(route).into_iter().flatten().find(|(known, _)| known == method) {
-        Some((_, need)) => *need,
-        // To be told that there is no such path.
-        None if route.is_empty() => Need::Login,
-        None => Need::Superuser,
+    match requirements.get(route).into_iter().flatten().find(|(known, _)| known == method) {
+        Some((_, requirement)) => *requirement,
+        // No route matched. Any authenticated client may learn that the path does not exist.
+        None if route.is_empty() => Requirement::Login,
+        None => Requirement::Superuser,
     }
 }
 
-/// Returns `None` for a route that is open to all.
+/// Authenticates the caller and checks the permission that the route requires. Returns `None` for a public
+/// route.
 async fn admit(
     service: &Arc<BrokerService>,
     link: &Link,
-    need: Need,
+    requirement: Requirement,
     route: &str,
     head: &mut Parts,
 ) -> AdminResult<Option<Admitted>> {
-    if need == Need::Public {
+    if requirement == Requirement::Public {
         return Ok(None);
     }
-    // A browser would lend its certificate, or its place in the network, to any page that it shows.
+    // A browser would let any web page use its client certificate or network access, so cross-site changes
+    // are rejected (CSRF).
     let site = head.headers.get("sec-fetch-site");
     if !head.method.is_safe() && site.is_some_and(|site| site == "cross-site" || site == "same-site") {
         return Err(AdminError::new(
             StatusCode::FORBIDDEN,
-            "pages of other sites may change nothing here; use /console/",
+            "cross-site requests may not make changes; use the console at /console/",
         ));
     }
     let original = head
@@ -121,7 +130,7 @@ async fn admit(
         .map(|role| String::from_utf8_lossy(role.as_bytes()).into_owned());
     let login = Login { credentials: Credentials::of_headers(&head.headers), original };
     let session = Session::login(service, login, link).await?;
-    let permission = match permission(need, route, head).await {
+    let permission = match permission(requirement, route, head).await {
         Ok(permission) => permission,
         Err(error) if service.access.is_on() => return Err(error),
         // Without authentication, the handler reports an invalid name.
@@ -131,22 +140,27 @@ async fn admit(
     Ok(Some(Admitted { session, permit }))
 }
 
-/// Names are read by the extractors that handlers use, so that both mean the same.
-async fn permission(need: Need, route: &str, head: &mut Parts) -> AdminResult<Option<Permission>> {
-    Ok(Some(match need {
-        Need::Public | Need::Login => return Ok(None),
-        Need::Metrics => Permission::Metrics,
-        Need::Superuser | Need::Broker => Permission::Superuser,
-        Need::TenantAdmin => Permission::Administer(head.extract::<Tenant>().await?.0),
-        Need::List => Permission::Lookup(Scope::Namespace(head.extract::<Namespace>().await?.0)),
-        Need::Lookup => Permission::Lookup(scope(route, head).await?),
-        Need::Produce | Need::Publish => Permission::Produce(scope(route, head).await?),
-        Need::Consume if route.contains("{subscription}") => {
+/// Returns the permission that a request requires. Names are parsed with the same extractors as in the
+/// handlers, so that both refer to the same resource.
+async fn permission(
+    requirement: Requirement,
+    route: &str,
+    head: &mut Parts,
+) -> AdminResult<Option<Permission>> {
+    Ok(Some(match requirement {
+        Requirement::Public | Requirement::Login => return Ok(None),
+        Requirement::Metrics => Permission::Metrics,
+        Requirement::Superuser | Requirement::Broker => Permission::Superuser,
+        Requirement::TenantAdmin => Permission::Administer(head.extract::<Tenant>().await?.0),
+        Requirement::List => Permission::Lookup(Scope::Namespace(head.extract::<Namespace>().await?.0)),
+        Requirement::Lookup => Permission::Lookup(scope(route, head).await?),
+        Requirement::Produce | Requirement::Publish => Permission::Produce(scope(route, head).await?),
+        Requirement::Consume if route.contains("{subscription}") => {
             let Subscription(name) = head.extract().await?;
             Permission::Consume(scope(route, head).await?, Subscriptions::Named(name))
         }
-        Need::Consume => Permission::Consume(scope(route, head).await?, Subscriptions::None),
-        Need::ConsumeAll => Permission::Consume(scope(route, head).await?, Subscriptions::All),
+        Requirement::Consume => Permission::Consume(scope(route, head).await?, Subscriptions::None),
+        Requirement::ConsumeAll => Permission::Consume(scope(route, head).await?, Subscriptions::All),
     }))
 }
 
@@ -157,8 +171,9 @@ async fn scope(route: &str, head: &mut Parts) -> AdminResult<Scope> {
     })
 }
 
-/// For logs. A value at the end of the path, and the query, may hold a secret.
-fn described(head: &Parts, route: &str) -> String {
+/// Describes a request for the logs. Omits the query (except `force=true`) and a trailing `{value}` segment,
+/// because they may contain a secret.
+fn describe_request(head: &Parts, route: &str) -> String {
     let (method, path) = (&head.method, head.uri.path());
     let is_forced = head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "force=true"));
     match path.rsplit_once('/') {

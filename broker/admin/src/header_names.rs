@@ -1,7 +1,8 @@
-//! Names of headers in the case in which Pulsar writes them: its Java client compares it, though HTTP does not.
+//! Writes response header names in the same letter case as Pulsar, because Pulsar's Java client compares them
+//! case-sensitively.
 //!
-//! Hyper writes names in the case that an answer's extensions hold, and only its parser can fill those. So a head with all of the
-//! names is parsed once.
+//! Hyper takes the case from a response extension that only its own parser can create. This module therefore
+//! parses a sample response with all of the names once and reuses its extensions.
 
 use std::io;
 
@@ -28,12 +29,14 @@ const HEAD: &[u8] = b"HTTP/1.1 204 No Content\r\n\
     X-Pulsar-null-value:\r\n\
     X-Pulsar-PROPERTY:\r\n\r\n";
 
-/// Has the answer's headers written in that case.
-pub(super) async fn as_told(mut answer: Response) -> Response {
-    static REMEMBERED: OnceCell<Extensions> = OnceCell::const_new();
-    match REMEMBERED.get_or_try_init(read).await {
+/// Makes the server write the response's `X-Pulsar-*` header names in Pulsar's letter case.
+pub(super) async fn with_pulsar_case(mut answer: Response) -> Response {
+    static HEADER_CASE: OnceCell<Extensions> = OnceCell::const_new();
+    match HEADER_CASE.get_or_try_init(read).await {
         Ok(remembered) => answer.extensions_mut().extend(remembered.clone()),
-        Err(error) => tracing::warn!(%error, "headers are answered in lower case"),
+        Err(error) => {
+            tracing::warn!(%error, "could not prepare Pulsar's header name case; sending the names in lower case")
+        }
     }
     answer
 }
@@ -65,8 +68,9 @@ mod tests {
     async fn a_client_that_compares_the_case_of_names_finds_them() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let answer =
-            || as_told([("x-pulsar-property", "{}"), ("x-pulsar-message-id", "1:2")].into_response());
+        let answer = || {
+            with_pulsar_case([("x-pulsar-property", "{}"), ("x-pulsar-message-id", "1:2")].into_response())
+        };
         let router = Router::new().route("/", get(answer));
         tokio::spawn(axum::serve(listener, router).into_future());
         let mut stream = TcpStream::connect(address).await.expect("a connection");

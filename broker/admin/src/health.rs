@@ -1,7 +1,7 @@
-//! `/brokers/health`: whether a message can be stored here and read back, found out by doing it.
+//! Serves `/brokers/health`, which stores a test message in a topic of this broker and reads it back.
 //!
-//! One message is under way at a time, shared by all who ask, in one topic of this broker. While it cannot be stored it stays
-//! the only one: however often and by however many the broker is asked meanwhile, nothing gathers.
+//! Only one test message is in flight at a time, and all concurrent callers share its result. No further
+//! message is sent while it is pending, so frequent probes during an outage do not accumulate work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,23 +24,25 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::error::{AdminError, AdminResult};
-use super::routes::Need::Metrics;
+use super::routes::Requirement::Metrics;
 use super::routes::get;
 use super::{Routes, Service};
 use crate::survey::too_few_bookies;
 
-/// A message that takes longer than this to be stored is as good as refused: publishers would have given up on theirs soon.
-const STORED_MAX: Duration = Duration::from_secs(10);
-/// Who asks while an older message waits is told no after this.
-const ASKED_AGAIN: Duration = Duration::from_secs(1);
-/// What was found counts for so long.
-const FRESH: Duration = Duration::from_secs(1);
-/// A message that is still not stored by then is given up, and the next one tried.
-const GIVE_UP: Duration = Duration::from_secs(60);
-/// For the look at the bookies that explains a failure.
-const EXPLAIN_MAX: Duration = Duration::from_secs(2);
-/// The topic may be leaving memory just when it is asked.
-const TRIES: usize = 3;
+/// Time after which a pending test message counts as a failed check. Real producers would time out soon
+/// after.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum time that a caller waits for the result, even if the pending test message is already overdue.
+const WAIT_MIN: Duration = Duration::from_secs(1);
+/// Time after the start of a test during which its result is reused.
+const RESULT_TTL: Duration = Duration::from_secs(1);
+/// Time after which a pending test message is abandoned, so that the next check sends a new one.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for reading the bookie registry in order to explain a failed check.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of attempts per check. A retry is needed if the test topic is being unloaded at that
+/// moment.
+const ATTEMPTS_MAX: usize = 3;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -58,11 +60,11 @@ async fn health(
     }
 }
 
-/// The test under way, or the last one.
+/// The shared state of the health check: the test in progress, or the most recent one.
 #[derive(Default)]
 struct HealthCheck {
     test: Mutex<Option<Test>>,
-    /// The topics of brokers that are gone have been deleted.
+    /// Whether the deletion of the health check topics of departed brokers has been started.
     cleaned: Arc<AtomicBool>,
 }
 
@@ -73,11 +75,11 @@ struct Test {
 }
 
 impl HealthCheck {
-    /// An error says why no message can be stored, and what to do.
+    /// Runs or joins a health check. The error explains why no message can be stored and what to do.
     async fn check(&self, service: &Arc<BrokerService>) -> Result<(), String> {
         let now = service.clock.now();
         let test = self.test(service, now);
-        let left = (test.began + STORED_MAX).saturating_sub(now).max(ASKED_AGAIN);
+        let left = (test.began + STORE_TIMEOUT).saturating_sub(now).max(WAIT_MIN);
         let found = tokio::select! {
             biased;
             outcome = test.outcome => match outcome {
@@ -95,12 +97,12 @@ impl HealthCheck {
     fn test(&self, service: &Arc<BrokerService>, now: Duration) -> Test {
         let mut last = self.test.lock();
         if let Some(test) = &*last
-            && (test.outcome.peek().is_none() || now.saturating_sub(test.began) < FRESH)
+            && (test.outcome.peek().is_none() || now.saturating_sub(test.began) < RESULT_TTL)
         {
             return test.clone();
         }
         let (service, cleaned) = (Arc::clone(service), Arc::clone(&self.cleaned));
-        // In a task of its own: it goes on when those who asked have hung up.
+        // The test runs in its own task, so that it continues if the callers disconnect.
         let test = tokio::spawn(async move {
             tokio::select! {
                 outcome = store_and_read(&service) => {
@@ -109,7 +111,7 @@ impl HealthCheck {
                     }
                     outcome
                 }
-                () = service.clock.sleep(GIVE_UP) => Err("a test message was never stored".into()),
+                () = service.clock.sleep(ABANDON_TIMEOUT) => Err("a test message was not stored in time".into()),
             }
         });
         let outcome = test.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string())));
@@ -119,21 +121,25 @@ impl HealthCheck {
     }
 }
 
-/// The only broker of its cluster has the same topic whatever its address.
+/// Returns the name of this broker's health check topic. A standalone broker uses a fixed name that does not
+/// depend on its address.
 fn topic(service: &BrokerService) -> Result<TopicName, String> {
     let id = service.cluster.as_ref().map_or("standalone", |cluster| cluster.id());
-    heartbeat_of(id).ok_or_else(|| format!("the address {id} cannot be part of a topic's name"))
+    heartbeat_of(id)
+        .ok_or_else(|| format!("the broker address {id} is not valid in the name of the health check topic"))
 }
 
 async fn store_and_read(service: &Arc<BrokerService>) -> Result<(), String> {
     let topic = topic(service)?;
     let message = message(service);
     let mut reason = String::new();
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let handle = service.topics.heartbeat(&topic).await.map_err(|error| error.to_string())?;
         match round_trip(service, &topic, &handle, message.clone()).await {
             Ok(received) if received == message => return Ok(()),
-            Ok(_) => return Err("the test message was delivered with other bytes than were stored".into()),
+            Ok(_) => {
+                return Err("the test message that was read back differs from the one that was stored".into());
+            }
             Err(error) if handle.is_closed() => reason = error.to_string(),
             Err(error) => return Err(error.to_string()),
         }
@@ -154,7 +160,7 @@ async fn round_trip(
         Producer::internal(topic.clone(), service.new_client_id(), Format::Pulsar, budget, sender).await?;
     let options = ConsumerOptions {
         subscription: "health".into(),
-        // A new name for each check keeps the brokers' subscribe rate from refusing it.
+        // A random consumer name keeps the subscribe rate limit from rejecting repeated checks.
         consumer_name: Some(format!("{:016x}", service.random.next_u64())),
         kind: SubscriptionType::Exclusive,
         initial_position: InitialPosition::Latest,
@@ -166,7 +172,7 @@ async fn round_trip(
         return Err(ClientError::Detached);
     };
     let stored = result?.position;
-    // The message of a check that was given up can arrive first.
+    // The message of an earlier, abandoned check may arrive first.
     loop {
         consumer.grant(1);
         let delivery = consumer.receive().await?;
@@ -176,7 +182,7 @@ async fn round_trip(
     }
 }
 
-/// Differs from every other one.
+/// Builds a test message with a random payload.
 fn message(service: &BrokerService) -> Bytes {
     let metadata = api::MessageMetadata {
         producer_name: "health".into(),
@@ -186,27 +192,28 @@ fn message(service: &BrokerService) -> Bytes {
     entry::build(&metadata, &service.random.next_u64().to_be_bytes())
 }
 
-/// What is missing, and what to do. `found` is all that the failure itself tells.
+/// Extends the failure text `found` with the likely cause and advice, based on the registered bookies.
 async fn explain(service: &BrokerService, found: String) -> String {
     let bookies = tokio::select! {
         bookies = Bookies::read(&service.metadata) => bookies,
-        () = service.clock.sleep(EXPLAIN_MAX) => {
-            return format!("{found}, and the metadata store does not answer; look at etcd");
+        () = service.clock.sleep(EXPLAIN_TIMEOUT) => {
+            return format!("{found}, and the metadata store is not responding; check etcd");
         }
     };
     let bookies = match bookies {
         Ok(bookies) => bookies,
-        Err(error) => return format!("{found}, and the metadata store fails: {error}"),
+        Err(error) => return format!("{found}, and the metadata store returned an error: {error}"),
     };
     too_few_bookies(&bookies, service.config.ensemble).unwrap_or_else(|| {
         format!(
-            "{found}; {} bookies say that they take messages: look at their logs",
+            "{found}; {} bookies are registered as writable, so check their logs",
             bookies.writable().count()
         )
     })
 }
 
-/// Deletes the topics of brokers that are gone for good, or had another address: else each would leave one.
+/// Deletes the health check topics of brokers that have left the cluster or changed their address, which
+/// would otherwise accumulate.
 async fn delete_abandoned(service: &BrokerService) {
     let alive: Vec<TopicName> = match &service.cluster {
         Some(cluster) => cluster.directory().now().keys().filter_map(|id| heartbeat_of(id)).collect(),
@@ -216,7 +223,7 @@ async fn delete_abandoned(service: &BrokerService) {
     let found = service.store.heartbeats().await.unwrap_or_default();
     for topic in found.iter().filter(|topic| !alive.contains(topic) && own.as_ref() != Ok(topic)) {
         if let Err(error) = service.topics.delete(topic, true, async {}).await {
-            tracing::debug!(%topic, %error, "delete the heartbeat of a broker that is gone");
+            tracing::debug!(%topic, %error, "could not delete the health check topic of a departed broker; skipping it");
         }
     }
 }
@@ -235,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    /// Topics that wait for bookies for ever.
+    /// A topic loader that never finishes, as if it were waiting for bookies. It counts the load attempts.
     #[derive(Default)]
     struct Waiting(AtomicUsize);
 
@@ -256,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_who_ask_share_one_test_and_are_told_what_is_missing_in_bounded_time() {
+    async fn concurrent_callers_share_one_test_and_get_the_cause_in_bounded_time() {
         let clock = ManualClock::new();
         let environment = Environment { clock: Arc::clone(&clock) as SharedClock, ..Environment::system() };
         let owner =
@@ -267,17 +274,17 @@ mod tests {
         let service =
             Arc::new(BrokerService::alone(BrokerConfig::default(), metadata, environment, owner, loader));
         let check = Arc::new(HealthCheck::default());
-        for (round, wait) in [STORED_MAX, ASKED_AGAIN, ASKED_AGAIN].into_iter().enumerate() {
+        for (round, wait) in [STORE_TIMEOUT, WAIT_MIN, WAIT_MIN].into_iter().enumerate() {
             let ask = |_| {
                 let (check, service) = (Arc::clone(&check), Arc::clone(&service));
                 tokio::spawn(async move { check.check(&service).await })
             };
             let asking: Vec<_> = (0..20).map(ask).collect();
-            // Each who asks has a limit, and so has the test.
+            // Each of the 20 callers has a timeout, and so does the test itself.
             until(|| clock.sleepers() == 21).await;
             clock.advance(wait);
-            for told in join_all(asking).await {
-                let reason = told.expect("no panic").expect_err("nothing is stored");
+            for outcome in join_all(asking).await {
+                let reason = outcome.expect("no panic").expect_err("nothing is stored");
                 assert!(reason.contains("needs 3 writable bookies and there are 0"), "{reason}");
                 assert!(reason.contains("start bookies"), "{reason}");
             }

@@ -1,4 +1,4 @@
-//! What is stored of a topic, as Pulsar's tools print it.
+//! Serves `internal-info`: a topic's stored ledgers and cursors, in the format of Pulsar's tools.
 
 use axum::Json;
 use axum::http::Method;
@@ -16,10 +16,11 @@ use super::error::AdminResult;
 use super::extract::Topic;
 use super::{Service, targets};
 
-/// The topic's ledgers and cursors; of a partitioned topic, those of each partition that was used.
+/// Returns a topic's ledgers and cursors. For a partitioned topic, returns those of each partition that has
+/// been used.
 pub(super) async fn read(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let Some(record) = service.store.partitions(&topic).await? else {
-        return Ok(Json(of_topic(&service, &topic).await?));
+        return Ok(Json(topic_info(&service, &topic).await?));
     };
     let mut partitions = Map::new();
     for partition in (0..record.partitions).map(|partition| topic.with_partition(partition)) {
@@ -28,16 +29,16 @@ pub(super) async fn read(service: Service, Topic(topic): Topic) -> AdminResult<J
         }
         let info = match service.remote_owner(&partition).await? {
             Some(owner) => {
-                targets::ask_owner(&service, &owner, Method::GET, &partition, "internal-info").await?
+                targets::call_owner(&service, &owner, Method::GET, &partition, "internal-info").await?
             }
-            None => of_topic(&service, &partition).await?,
+            None => topic_info(&service, &partition).await?,
         };
         partitions.insert(partition.to_string(), info);
     }
     Ok(Json(json!({ "version": 0, "partitions": partitions })))
 }
 
-async fn of_topic(service: &BrokerService, topic: &TopicName) -> AdminResult<Value> {
+async fn topic_info(service: &BrokerService, topic: &TopicName) -> AdminResult<Value> {
     let stats = targets::load(service, topic).await?.internal_stats().await?;
     let (mut ledgers, mut created, mut changed) = (Vec::new(), None, None);
     for ledger in &stats.ledgers {
@@ -70,14 +71,15 @@ async fn of_topic(service: &BrokerService, topic: &TopicName) -> AdminResult<Val
     }))
 }
 
-/// In ms since 1970; `None` for a ledger that has gone meanwhile.
+/// Returns a ledger's creation time in milliseconds since the Unix epoch, or `None` if the ledger has been
+/// deleted.
 async fn created_at(service: &BrokerService, id: LedgerId) -> AdminResult<Option<u64>> {
     let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
     let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());
     Ok(record.and_then(|record| u64::try_from(record.ctime_ms?).ok()))
 }
 
-/// As BookKeeper's tools print it.
+/// Formats ledger metadata as BookKeeper's tools print it.
 pub(super) fn shown(record: &LedgerMetadata) -> String {
     let bookies = |(first, bookies): (&EntryId, &Vec<BookieId>)| {
         let names: Vec<String> = bookies.iter().map(ToString::to_string).collect();

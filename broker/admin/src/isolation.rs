@@ -1,4 +1,5 @@
-//! `/clusters/{cluster}/namespaceIsolationPolicies`: which brokers may serve which namespaces.
+//! Serves `/clusters/{cluster}/namespaceIsolationPolicies`, which control the brokers that may serve each
+//! namespace.
 
 use axum::Json;
 use axum::response::NoContent;
@@ -7,7 +8,7 @@ use serde::Serialize;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath};
-use super::routes::Need::Superuser;
+use super::routes::Requirement::Superuser;
 use super::routes::get;
 use super::{Routes, Service, brokers};
 
@@ -15,27 +16,31 @@ pub(super) fn routes() -> Routes {
     let path = "/clusters/{cluster}/namespaceIsolationPolicies";
     Routes::new()
         .route(path, get(Superuser, list))
-        .route(&format!("{path}/brokers"), get(Superuser, of_brokers))
-        .route(&format!("{path}/brokers/{{broker}}"), get(Superuser, of_broker))
+        .route(&format!("{path}/brokers"), get(Superuser, list_assignments))
+        .route(&format!("{path}/brokers/{{broker}}"), get(Superuser, read_assignment))
         .route(
             &format!("{path}/{{policy}}"),
             get(Superuser, read).post(Superuser, write).delete(Superuser, remove),
         )
 }
 
-/// The namespaces that policies give to a broker.
+/// The namespaces that isolation policies assign to one broker.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct OfBroker {
+struct BrokerAssignment {
     broker_name: String,
     policy_name: Option<String>,
     primary: bool,
     namespace_regex: Vec<String>,
 }
 
-fn given_to(broker: String, policies: &IsolationPolicies) -> AdminResult<OfBroker> {
-    let mut given =
-        OfBroker { broker_name: broker, policy_name: None, primary: false, namespace_regex: Vec::new() };
+fn assignment_of(broker: String, policies: &IsolationPolicies) -> AdminResult<BrokerAssignment> {
+    let mut given = BrokerAssignment {
+        broker_name: broker,
+        policy_name: None,
+        primary: false,
+        namespace_regex: Vec::new(),
+    };
     for (name, policy) in policies {
         let named = |patterns: &[String]| Isolation::names(patterns, &given.broker_name);
         let invalid = |error: InvalidPattern| AdminError::precondition(error.to_string());
@@ -48,17 +53,20 @@ fn given_to(broker: String, policies: &IsolationPolicies) -> AdminResult<OfBroke
     Ok(given)
 }
 
-async fn of_brokers(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<Vec<OfBroker>>> {
+async fn list_assignments(
+    service: Service,
+    InPath(cluster): InPath<String>,
+) -> AdminResult<Json<Vec<BrokerAssignment>>> {
     let policies = service.store.isolation(&cluster).await?;
-    let all = brokers::ids(&service).into_iter().map(|broker| given_to(broker, &policies));
+    let all = brokers::ids(&service).into_iter().map(|broker| assignment_of(broker, &policies));
     Ok(Json(all.collect::<AdminResult<_>>()?))
 }
 
-async fn of_broker(
+async fn read_assignment(
     service: Service,
     InPath((cluster, broker)): InPath<(String, String)>,
-) -> AdminResult<Json<OfBroker>> {
-    Ok(Json(given_to(broker, &service.store.isolation(&cluster).await?)?))
+) -> AdminResult<Json<BrokerAssignment>> {
+    Ok(Json(assignment_of(broker, &service.store.isolation(&cluster).await?)?))
 }
 
 async fn list(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<IsolationPolicies>> {
@@ -73,7 +81,7 @@ async fn read(
     found.map(Json).ok_or_else(|| AdminError::not_found(format!("isolation policy {policy}")))
 }
 
-/// Bundles that are served by other brokers move when they are unloaded.
+/// Creates or replaces an isolation policy. Bundles on other brokers move only when they are next unloaded.
 async fn write(
     service: Service,
     InPath((cluster, policy)): InPath<(String, String)>,

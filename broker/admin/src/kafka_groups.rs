@@ -1,4 +1,5 @@
-//! Kafka's groups that have offsets in a topic, with their lag; and the calls by which brokers purge and count groups.
+//! Lists the Kafka consumer groups of a topic with their lag, and serves the broker-to-broker requests that
+//! purge and count groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,19 +18,19 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Params, Topic};
-use super::routes::Need::{Broker, Lookup};
+use super::routes::Requirement::{Broker, Lookup};
 use super::routes::{get, post};
-use super::targets::{self, Call, TOPICS_AT_A_TIME};
+use super::targets::{self, OwnerRequest, TOPICS_AT_A_TIME};
 use super::{Routes, Service};
 
-/// The name under which Kafka's protocol is registered.
+/// The name under which the Kafka protocol handler is registered.
 const PROTOCOL: &str = "kafka";
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/kafkaGroups", get(Lookup, list))
 }
 
-pub(super) fn of_brokers() -> Routes {
+pub(super) fn broker_routes() -> Routes {
     Routes::new().route("/kafka/purge", post(Broker, purge)).route("/kafka/usage", post(Broker, usage))
 }
 
@@ -45,13 +46,15 @@ impl From<GroupsError> for AdminError {
 }
 
 async fn purge(service: Service, body: Body) -> AdminResult<StatusCode> {
-    let groups = service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("Kafka's protocol"))?;
+    let groups =
+        service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))?;
     groups.serve_purge(&service, body.json::<Value>()?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn usage(service: Service, body: Body) -> AdminResult<Json<BTreeMap<String, ConsumerUsage>>> {
-    let groups = service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("Kafka's protocol"))?;
+    let groups =
+        service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))?;
     Ok(Json(groups.serve_usage(&service, body.json()?).await?))
 }
 
@@ -62,15 +65,17 @@ pub struct KafkaGroup {
     pub namespace: String,
     pub state: String,
     pub members: usize,
-    /// Messages that are stored behind its offsets.
+    /// Number of stored messages after the group's committed offsets.
     pub lag: u64,
-    /// Messages behind its offsets that were deleted.
+    /// Number of messages after the group's committed offsets that were deleted before the group consumed
+    /// them.
     pub missed: u64,
-    /// By partition.
+    /// The committed offset of each partition.
     pub offsets: BTreeMap<i32, i64>,
 }
 
-/// With `local`: those that this broker coordinates, without their lag.
+/// Lists the Kafka consumer groups with offsets in a topic. With `?local=true`, lists only the groups that
+/// this broker coordinates, without their lag.
 async fn list(
     service: Service,
     Extension(caller): Extension<Caller>,
@@ -113,7 +118,7 @@ async fn groups(
         let here =
             async { Ok(json!({ "kafka": targets::load(service, &topic).await?.stats().await?.kafka })) };
         let stats: Value =
-            Call { caller, topic: &topic, rest: "stats", body: None }.or(service, here).await?;
+            OwnerRequest { caller, topic: &topic, rest: "stats", body: None }.or(service, here).await?;
         AdminResult::Ok((number, IndexStats::deserialize(&stats["kafka"]).unwrap_or_default()))
     };
     let bounds: BTreeMap<_, _> =
@@ -145,23 +150,34 @@ fn without_lag(group: Group) -> KafkaGroup {
 }
 
 impl KafkaGroup {
-    /// Why it gets what it gets.
+    /// Explains the group's consumption state, for `topics why`.
     pub fn why(&self) -> Why {
         let KafkaGroup { members, lag, missed, .. } = *self;
         let (flowing, mut because) = match &*self.state {
-            "Empty" => (false, format!("Kafka's group has no member; {lag} messages wait")),
-            "Stable" if lag == 0 => (true, format!("Kafka's group of {members} has committed every message")),
-            "Stable" => (true, format!("Kafka's group of {members} has {lag} messages to read or to commit")),
-            _ => (false, format!("Kafka's group of {members} is rebalancing; {lag} messages wait")),
+            "Empty" => (false, format!("the Kafka group has no members; {lag} messages are waiting")),
+            "Stable" if lag == 0 => {
+                (true, format!("the Kafka group ({members} members) has committed every message"))
+            }
+            "Stable" => (
+                true,
+                format!("the Kafka group ({members} members) has {lag} messages left to read or commit"),
+            ),
+            _ => (
+                false,
+                format!("the Kafka group ({members} members) is rebalancing; {lag} messages are waiting"),
+            ),
         };
         if missed > 0 {
-            because += &format!("; {missed} were deleted before it came to them: raise retention.ms");
+            because += &format!(
+                "; {missed} messages were deleted before the group read them, so raise retention.ms"
+            );
         }
         Why { flowing, because, evidence: json!(self) }
     }
 }
 
-/// `None`: no group of this name has offsets in the topic.
+/// Explains the consumption state of the Kafka group `name`. Returns `None` if no such group has offsets in
+/// the topic.
 pub(super) async fn why(
     service: &Arc<BrokerService>,
     caller: &Caller,

@@ -1,10 +1,12 @@
-//! The admin REST (`/admin/v2`, `/lookup/v2`, `/metrics`) as pulsar-admin, pulsarctl and curl call it.
+//! Serves the admin REST API (`/admin/v2`, `/lookup/v2`, `/metrics`) for pulsar-admin, pulsarctl and curl.
 //!
-//! Called by the service, which serves [`router`] on the HTTP port. A verb is a handler, with its route at the top of the same file:
-//! it turns the arguments of [`extract`] into one call of the policy store, the topic registry or a topic's handle. It must never
-//! hold state of its own, nor touch a ledger or a cursor. Calls about a topic reach the topic's owner before the handler runs.
+//! The broker serves [`router`] on its HTTP port. Each operation is a handler whose route is declared at the
+//! top of the same file. A handler turns the arguments from [`extract`] into one call to the policy store,
+//! the topic registry or a topic's handle. Handlers must not hold state of their own or access a ledger or
+//! cursor directly. Requests about a topic are redirected to the topic's owner before the handler runs.
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 mod anti_affinity;
 mod applied;
@@ -78,55 +80,57 @@ use magnetar_broker_core::service::BrokerService;
 
 use error::AdminError;
 pub use kafka_groups::KafkaGroup;
-use routes::Need::{Metrics, Public};
+use routes::Requirement::{Metrics, Public};
 use routes::{Routes, get};
 pub use similar::HINTS;
 
-/// No admin body is larger: policies and schemas are a few KiB.
+/// Maximum size of an admin request body. Policies and schemas are only a few KiB.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 type Service = axum::extract::State<Arc<BrokerService>>;
 
-/// Every path of the REST.
+/// Builds the router for the whole REST API, including authentication and authorization.
 pub fn router(service: Arc<BrokerService>) -> Router {
-    let (router, needs) = all_routes(&service).into_parts();
+    let (router, requirements) = all_routes(&service).into_parts();
     router
         .layer(middleware::from_fn_with_state(Arc::clone(&service), similar::suggest))
-        .layer(middleware::from_fn_with_state((Arc::clone(&service), Arc::new(needs)), guard::check))
+        .layer(middleware::from_fn_with_state((Arc::clone(&service), Arc::new(requirements)), guard::check))
         .layer(middleware::from_fn(detached::detached))
         .with_state(service)
 }
 
 fn all_routes(service: &Arc<BrokerService>) -> Routes {
     let to_owner = middleware::from_fn_with_state(Arc::clone(service), redirect::to_owner);
-    let of_topics = || {
+    let topic_routes = || {
         Routes::new()
             .merge(topics::routes())
             .merge(subscriptions::routes())
             .merge(entries::routes())
             .merge(dead_letters::routes())
-            .merge(messages::of_owner())
+            .merge(messages::owner_routes())
             .merge(replay::routes())
             .merge(why::routes())
-            .merge(policies::of_topics())
+            .merge(policies::topic_routes())
             .wrapped(|router| router.layer(to_owner.clone()))
-            // Any broker answers these: they are about records, or ask the owners themselves.
+            // Any broker can serve the following routes, because they only read metadata or query the owners
+            // themselves.
             .merge(partitions::routes())
             .merge(kafka_groups::routes())
             .merge(messages::routes())
-            .merge(permissions::of_topics())
+            .merge(permissions::topic_routes())
     };
-    // A segment is looked at like any topic, and changed by its controller only.
-    let of_segments = Routes::new()
-        .merge(topics::of_segments())
+    // A segment can be inspected like any topic, but only its controller may change it.
+    let segment_routes = Routes::new()
+        .merge(topics::segment_routes())
         .merge(subscriptions::names())
         .merge(entries::routes())
         .merge(messages::pages())
         .merge(why::routes())
         .wrapped(|router| router.layer(to_owner.clone()))
         .merge(messages::routes())
-        .merge(partitions::of_segments());
-    let of_scalable = scalable::routes().merge(policies::of_topics()).merge(permissions::of_topics());
+        .merge(partitions::segment_routes());
+    let scalable_routes =
+        scalable::routes().merge(policies::topic_routes()).merge(permissions::topic_routes());
     let admin = Routes::new()
         .merge(brokers::routes())
         .merge(broker_stats::routes())
@@ -142,18 +146,18 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(failure_domains::routes())
         .merge(tenants::routes())
         .merge(bundles::routes())
-        .merge(kafka_groups::of_brokers())
+        .merge(kafka_groups::broker_routes())
         .merge(namespaces::routes())
         .merge(bookie_affinity::routes())
         .merge(anti_affinity::routes())
         .merge(namespace_topics::routes())
-        .merge(policies::of_namespaces())
-        .merge(permissions::of_namespaces())
+        .merge(policies::namespace_routes())
+        .merge(permissions::namespace_routes())
         .merge(schemas::routes())
-        .nest("/persistent", of_topics())
-        .nest("/non-persistent", of_topics())
-        .nest("/scalable", of_scalable)
-        .nest("/segment", of_segments);
+        .nest("/persistent", topic_routes())
+        .nest("/non-persistent", topic_routes())
+        .nest("/scalable", scalable_routes)
+        .nest("/segment", segment_routes);
     Routes::new()
         .nest("/admin/v2", admin)
         .merge(v1::routes())
@@ -166,15 +170,18 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .wrapped(|router| {
             router
                 .fallback(|| async {
-                    AdminError::not_found("this path of the admin REST v2")
-                        .with_hint("paths begin with /admin/v2/, and the console is at /console/")
+                    AdminError::not_found("this admin API path")
+                        .with_hint("admin API paths begin with /admin/v2/, and the console is at /console/")
                 })
                 .method_not_allowed_fallback(|| async {
-                    AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
+                    AdminError::new(
+                        StatusCode::METHOD_NOT_ALLOWED,
+                        "this path does not support this HTTP method",
+                    )
                 })
                 .layer(middleware::from_fn_with_state(Arc::clone(service), forwarding::forward))
                 .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         })
-        // What is uploaded to these is read to its end, however long it is.
+        // These routes are added after the body limit, because they read and discard uploads of any length.
         .merge(unsupported::routes())
 }

@@ -1,4 +1,4 @@
-//! HTTP lookup: which broker serves a topic, and in which bundle it falls.
+//! Serves HTTP lookups, which return the broker that serves a topic and the bundle that contains it.
 
 use axum::Json;
 use axum::extract::OriginalUri;
@@ -10,7 +10,7 @@ use serde_json::json;
 use super::error::AdminResult;
 use super::extract::{Params, Topic};
 use super::redirect::redirect;
-use super::routes::Need::{List, Lookup};
+use super::routes::Requirement::{List, Lookup};
 use super::routes::get;
 use super::{Routes, Service, targets};
 
@@ -39,7 +39,7 @@ async fn owner(
         Located::Serves(owner) => owner,
         Located::Ask { broker, authoritative } => return Ok(redirect(&broker, &uri, authoritative)),
     };
-    // The C++ client fails without brokerUrlTls, be it empty.
+    // The C++ client fails if brokerUrlTls is absent, so an empty string is sent when there is no TLS.
     Ok(Json(json!({
         "brokerUrl": owner.broker_url,
         "brokerUrlTls": owner.broker_url_tls.unwrap_or_default(),

@@ -1,10 +1,11 @@
-//! The stats of partitions as one topic's.
+//! Merges the stats of a topic's partitions into the stats of the whole topic.
 //!
-//! Works on the JSON, so that a new value of a topic's stats needs no code here.
+//! The merge operates on JSON, so a new stats field needs no change here.
 
 use serde_json::{Map, Number, Value, json};
 
-/// Sums, except for points in time, ages and limits, of which the largest counts, or the earliest where its name says so.
+/// Merges partition stats. Numbers are summed, except that timestamps, ages and limits take the maximum, and
+/// fields named `earliest…` take the minimum.
 pub(super) fn of<'a>(partitions: impl Iterator<Item = &'a Value>) -> Map<String, Value> {
     let mut all = Map::new();
     for partition in partitions.filter_map(Value::as_object) {
@@ -39,7 +40,8 @@ fn merge_value(name: &str, into: &mut Value, from: &Value) {
         (Value::Bool(into), Value::Bool(from)) => *into |= from,
         (Value::Number(into), Value::Number(from)) => *into = merge_number(name, into, from),
         (Value::String(into), Value::String(from)) if into.is_empty() => into.clone_from(from),
-        // A text that differs between partitions (a consumer's name) stays that of the first one.
+        // If a string such as a consumer name differs between partitions, the first partition's value is
+        // kept.
         _ => {}
     }
 }
@@ -48,22 +50,22 @@ fn merge_number(name: &str, a: &Number, b: &Number) -> Number {
     if name.starts_with("earliest")
         && let (Some(a), Some(b)) = (a.as_u64(), b.as_u64())
     {
-        // 0 stands for none.
+        // A value of 0 means that the time is not set.
         return [a, b].into_iter().filter(|at| *at > 0).min().unwrap_or(0).into();
     }
-    let of_the_largest = is_no_amount(name);
+    let use_maximum = merges_by_maximum(name);
     match (a.as_i64(), b.as_i64()) {
-        (Some(a), Some(b)) if of_the_largest => a.max(b).into(),
+        (Some(a), Some(b)) if use_maximum => a.max(b).into(),
         (Some(a), Some(b)) => a.saturating_add(b).into(),
         _ => {
             let (x, y) = (a.as_f64().unwrap_or_default(), b.as_f64().unwrap_or_default());
-            let merged = if of_the_largest { x.max(y) } else { x + y };
+            let merged = if use_maximum { x.max(y) } else { x + y };
             Number::from_f64(merged).unwrap_or_else(|| a.clone())
         }
     }
 }
 
-fn is_no_amount(name: &str) -> bool {
+fn merges_by_maximum(name: &str) -> bool {
     name.to_ascii_lowercase().ends_with("timestamp")
         || name.starts_with("oldest")
         || name.contains("QuotaLimit")

@@ -1,4 +1,4 @@
-//! Message ids as admin bodies and answers carry them.
+//! Converts message ids to and from the JSON of admin requests and responses.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 
-/// A place in a topic. Ledger −1 is the earliest, the largest ledger of all the latest, as in the protocol; some tools
-/// write the two as words.
+/// A message id in a request body. As in the binary protocol, ledger −1 means earliest and the maximum ledger
+/// id means latest; some tools send these two as words.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 pub(super) enum MessageId {
@@ -20,10 +20,11 @@ pub(super) enum MessageId {
     Id {
         ledger_id: i64,
         entry_id: i64,
-        /// Start after it. Pulsar's own tools say `excluded`.
+        /// Whether to start after this message instead of at it. Pulsar's own tools name the field
+        /// `excluded`.
         #[serde(default, alias = "excluded")]
         is_excluded: bool,
-        /// A message of a batch; −1 for none.
+        /// Index of the message within its batch; −1 means that no index is given.
         #[serde(default)]
         batch_index: Option<i32>,
         #[serde(default)]
@@ -32,13 +33,13 @@ pub(super) enum MessageId {
 }
 
 impl MessageId {
-    /// Where a cursor set to it begins.
+    /// Returns the position at which a cursor starts when it is set to this id.
     pub(super) fn start(&self) -> AdminResult<StartPosition> {
         match self {
             MessageId::Word(word) if word == "earliest" => Ok(StartPosition::Earliest),
             MessageId::Word(word) if word == "latest" => Ok(StartPosition::Latest),
             MessageId::Word(word) => Err(AdminError::bad_request(format!(
-                "{word:?} is no message id; use earliest, latest or {{\"ledgerId\", \"entryId\"}}"
+                "{word:?} is not a message id; use earliest, latest or {{\"ledgerId\", \"entryId\"}}"
             ))),
             MessageId::Id { ledger_id, entry_id, is_excluded, .. } => {
                 Ok(after(StartPosition::of_id(*ledger_id, *entry_id, Vec::new()), *is_excluded))
@@ -46,7 +47,8 @@ impl MessageId {
         }
     }
 
-    /// The entry, and the first message that is wanted of its batch; `None` where no message of a batch is meant.
+    /// Returns the entry's position and the index of the first message to deliver from its batch, or `None`
+    /// if the id has no batch index.
     pub(super) fn in_batch(&self) -> Option<(Position, u32)> {
         let MessageId::Id { ledger_id, entry_id, batch_index, is_excluded, .. } = self else { return None };
         let index = batch_index.and_then(|index| u32::try_from(index).ok())?;
@@ -54,16 +56,17 @@ impl MessageId {
         Some((position, index + u32::from(*is_excluded)))
     }
 
-    /// Its entry, and whether that is included; `None` before the first one.
+    /// Returns the entry's position and whether that entry is included, or `None` if the id lies before the
+    /// first entry.
     pub(super) fn entry(&self) -> AdminResult<Option<(Position, bool)>> {
         let MessageId::Id { ledger_id, entry_id, is_excluded, .. } = self else {
-            return Err(AdminError::bad_request(r#"name a message: {"ledgerId", "entryId"}"#));
+            return Err(AdminError::bad_request(r#"expected a message id: {"ledgerId", "entryId"}"#));
         };
         let position = LedgerId::from_wire(*ledger_id).zip(EntryId::from_wire(*entry_id));
         Ok(position.map(|(ledger, entry)| (Position::new(ledger, entry), !is_excluded)))
     }
 
-    /// Properties for a subscription that is created with it.
+    /// Returns the subscription properties that were sent together with this id.
     pub(super) fn into_properties(self) -> BTreeMap<String, String> {
         match self {
             MessageId::Id { properties: Some(properties), .. } => properties,
@@ -72,7 +75,7 @@ impl MessageId {
     }
 }
 
-/// Messages to be skipped one by one: the form of PIP-423 with `"type": "messageId"`.
+/// The ids of messages to skip individually, in the format of PIP-423 with `"type": "messageId"`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MessageIds {
@@ -89,12 +92,12 @@ struct Skipped {
 }
 
 impl MessageIds {
-    /// 412 for a single message of a batch.
+    /// Returns the positions of the listed entries. Returns 412 if an id selects a single message of a batch.
     pub(super) fn positions(&self) -> AdminResult<Vec<Position>> {
         let position = |id: &Skipped| match id.batch_index {
             None | Some(..0) => Ok(Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id))),
             Some(_) => Err(AdminError::precondition(format!(
-                "{}:{} is skipped with all messages of its batch only: leave out batchIndex",
+                "{}:{} can be skipped only together with its whole batch; omit batchIndex",
                 id.ledger_id, id.entry_id
             ))),
         };
@@ -112,7 +115,8 @@ fn after(start: StartPosition, excluded: bool) -> StartPosition {
     }
 }
 
-/// At message `first` of a batch of `size`; behind the batch if it has none.
+/// Returns the start position for message `first` of a batch of `size` messages, or the position after the
+/// batch if `first` is out of range.
 pub(super) fn start_in_batch(position: Position, first: u32, size: u32) -> StartPosition {
     let wanted = |word: u32| {
         let bits = (0..64).filter(|bit| (first..size).contains(&(word * 64 + bit)));
@@ -122,7 +126,7 @@ pub(super) fn start_in_batch(position: Position, first: u32, size: u32) -> Start
     after(StartPosition::At { position, ack_set }, first >= size)
 }
 
-/// As an answer; (−1, −1) for none.
+/// Converts a position to the JSON message id of a response. `None` becomes (−1, −1).
 pub(super) fn to_json(topic: &TopicName, position: Option<Position>) -> Value {
     let (ledger_id, entry_id) = match position {
         Some(position) => (json!(position.ledger_id.0), json!(position.entry_id.0)),

@@ -1,4 +1,5 @@
-//! All topics of a namespace: listed, their backlogs cleared, subscriptions deleted.
+//! Serves operations on all topics of a namespace: listing them, clearing backlogs and deleting
+//! subscriptions.
 
 use std::sync::Arc;
 
@@ -16,9 +17,9 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Subscription};
-use super::routes::Need::{Consume, ConsumeAll, Lookup};
+use super::routes::Requirement::{Consume, ConsumeAll, Lookup};
 use super::routes::{get, post};
-use super::subscription_changes::{self, Which};
+use super::subscription_changes::{self, Selection};
 use super::targets::TOPICS_AT_A_TIME;
 use super::{Routes, Service, targets};
 
@@ -39,7 +40,7 @@ async fn list(service: Service, Namespace(name): Namespace, params: Params) -> A
     listed(&service, &name, domains, &params, None).await
 }
 
-/// The names of the namespace's topics of these domains, or of those in one bundle.
+/// Lists the names of a namespace's topics in the given domains, restricted to one bundle if `range` is set.
 pub(super) async fn listed(
     service: &BrokerService,
     name: &NamespaceName,
@@ -48,7 +49,7 @@ pub(super) async fn listed(
     range: Option<BundleRange>,
 ) -> AdminResult<Response> {
     targets::policies(service, name).await?;
-    let passing = match domains.contains(&Domain::NonPersistent) {
+    let non_persistent = match domains.contains(&Domain::NonPersistent) {
         true if params.flag(THIS_BROKER) => service.own_non_persistent_topics(name),
         true => service.non_persistent_topics(name).await?,
         false => Vec::new(),
@@ -56,9 +57,10 @@ pub(super) async fn listed(
     let with_system = params.flag("includeSystemTopic");
     let encode = move |stored: &[TopicName]| {
         let topics =
-            stored.iter().filter(|topic| with_system || !topic_list::is_system(topic)).chain(&passing);
+            stored.iter().filter(|topic| with_system || !topic_list::is_system(topic)).chain(&non_persistent);
         let topics = topics.filter(|topic| range.is_none_or(|range| range.contains(topic.bundle_hash())));
-        serde_json::to_vec(&topics.map(TopicName::as_str).collect::<Vec<_>>()).expect("texts are JSON")
+        serde_json::to_vec(&topics.map(TopicName::as_str).collect::<Vec<_>>())
+            .expect("a list of strings always serializes to JSON")
     };
     let body = match domains.contains(&Domain::Persistent) {
         true => service.list_topics(name, encode).await?,
@@ -67,15 +69,15 @@ pub(super) async fn listed(
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-/// What is done to subscriptions all over a namespace.
+/// The operation to apply to subscriptions across a namespace: clear the backlog or delete the subscription.
 #[derive(Clone, Copy)]
-enum Drop {
+enum Removal {
     Backlog,
     Subscription,
 }
 
 async fn clear_backlogs(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {
-    on_each(&service, &name, None, Drop::Backlog).await
+    on_each(&service, &name, None, Removal::Backlog).await
 }
 
 async fn clear_backlog(
@@ -83,7 +85,7 @@ async fn clear_backlog(
     Namespace(name): Namespace,
     Subscription(subscription): Subscription,
 ) -> AdminResult<NoContent> {
-    on_each(&service, &name, Some(subscription), Drop::Backlog).await
+    on_each(&service, &name, Some(subscription), Removal::Backlog).await
 }
 
 async fn unsubscribe(
@@ -91,23 +93,24 @@ async fn unsubscribe(
     Namespace(name): Namespace,
     Subscription(subscription): Subscription,
 ) -> AdminResult<NoContent> {
-    on_each(&service, &name, Some(subscription), Drop::Subscription).await
+    on_each(&service, &name, Some(subscription), Removal::Subscription).await
 }
 
-/// `None`: every subscription. Topics that another broker serves are changed there.
+/// Applies an operation to the named subscription (`None` means all) of every topic in a namespace. Requests
+/// for topics on other brokers are sent to their owners.
 async fn on_each(
     service: &Arc<BrokerService>,
     name: &NamespaceName,
     subscription: Option<String>,
-    what: Drop,
+    what: Removal,
 ) -> AdminResult<NoContent> {
     targets::policies(service, name).await?;
     for topic in service.store.scalable_topics(name).await? {
         let request = match (what, subscription.clone()) {
-            (Drop::Subscription, Some(name)) => Request::Unsubscribe { name, force: false },
+            (Removal::Subscription, Some(name)) => Request::Unsubscribe { name, force: false },
             (_, name) => Request::SkipAll { name },
         };
-        // The topic or the subscription may not be there.
+        // A missing topic or subscription is not an error.
         match controller::request(service, &topic, request).await.map_err(AdminError::from) {
             Err(error) if !error.is_not_found() => return Err(error),
             _ => {}
@@ -127,11 +130,11 @@ async fn on_each(
         .try_collect::<()>()
         .await?;
     let ours = ours.into_iter().map(|(topic, _)| topic).collect();
-    let which = subscription.map_or(Which::All, Which::NamedIfPresent);
+    let which = subscription.map_or(Selection::All, Selection::NamedIfPresent);
     let drop = move |topic: Handle, name: String| async move {
         match what {
-            Drop::Backlog => topic.skip_all(&name).await,
-            Drop::Subscription => topic.delete_subscription(&name, false).await,
+            Removal::Backlog => topic.skip_all(&name).await,
+            Removal::Subscription => topic.delete_subscription(&name, false).await,
         }
     };
     subscription_changes::apply(service, ours, which, false, drop).await?;
@@ -143,7 +146,7 @@ async fn at_owner(
     topic: TopicName,
     owner: Owner,
     subscription: Option<&str>,
-    what: Drop,
+    what: Removal,
 ) -> AdminResult<()> {
     let path = topic_path(&topic);
     let names = match subscription {
@@ -161,12 +164,12 @@ async fn at_owner(
     for name in names {
         let path = format!("{path}/subscription/{}", encode(&name));
         let answer = match what {
-            Drop::Backlog => {
+            Removal::Backlog => {
                 service.call_broker(&owner, Method::POST, &format!("{path}/skip_all"), "").await?
             }
-            Drop::Subscription => service.call_broker(&owner, Method::DELETE, &path, "").await?,
+            Removal::Subscription => service.call_broker(&owner, Method::DELETE, &path, "").await?,
         };
-        // The topic or the subscription may not be there.
+        // A missing topic or subscription (404) is not an error.
         if !matches!(answer.status, 200..300 | 404) {
             return Err(answer.into());
         }

@@ -1,4 +1,4 @@
-//! `/namespaces`: namespaces listed, created, deleted.
+//! Serves `/namespaces`, which lists, creates and deletes namespaces.
 
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Namespace, Params};
 use super::policies::check_clusters;
-use super::routes::Need::TenantAdmin;
+use super::routes::Requirement::TenantAdmin;
 use super::routes::get;
 use super::{Routes, Service, dead_letters, targets};
 
@@ -38,9 +38,9 @@ async fn create(
     Namespace(name): Namespace,
     body: Body,
 ) -> AdminResult<NoContent> {
-    let policies = first_policies(&service, body.optional_json()?.unwrap_or_default())?;
+    let policies = initial_policies(&service, body.optional_json()?.unwrap_or_default())?;
     check_clusters(&service, &json!(policies.replication_clusters)).await?;
-    // What has a path of its own needs no less here.
+    // A policy set at creation requires the same permissions as setting it through its own path.
     if policies.others.contains_key(RESOURCE_GROUP) {
         service.access.check(&caller, &Permission::Superuser).await?;
     }
@@ -57,15 +57,16 @@ async fn remove(service: Service, Namespace(name): Namespace, params: Params) ->
     Ok(NoContent)
 }
 
-/// The policies of a new namespace. Tools often send nothing, or every unset policy as `null`, or bundles as a bare number.
-fn first_policies(service: &BrokerService, mut wanted: Map<String, Value>) -> AdminResult<Policies> {
+/// Builds the policies of a new namespace from the request body. Tools often send an empty body, `null` for
+/// every unset policy, or only the number of bundles.
+fn initial_policies(service: &BrokerService, mut wanted: Map<String, Value>) -> AdminResult<Policies> {
     wanted.retain(|_, value| !value.is_null());
     let bundles = match wanted.remove("bundles") {
         Some(value) => parse_bundles(service, value)?,
         None => Bundles::even(service.config.default_bundles),
     };
     let mut policies: Policies = serde_json::from_value(Value::Object(wanted))
-        .map_err(|error| AdminError::bad_request(format!("these are no policies: {error}")))?;
+        .map_err(|error| AdminError::bad_request(format!("invalid namespace policies: {error}")))?;
     policies.bundles = bundles;
     policies.deleted = false;
     if policies.replication_clusters.is_empty() {
@@ -78,7 +79,7 @@ fn parse_bundles(service: &BrokerService, value: Value) -> AdminResult<Bundles> 
     let has_boundaries = value["boundaries"].as_array().is_some_and(|boundaries| !boundaries.is_empty());
     if has_boundaries {
         return serde_json::from_value(value)
-            .map_err(|error| AdminError::precondition(format!("these are no bundles: {error}")));
+            .map_err(|error| AdminError::precondition(format!("invalid bundle boundaries: {error}")));
     }
     match value["numBundles"].as_u64() {
         None | Some(0) => Ok(Bundles::even(service.config.default_bundles)),

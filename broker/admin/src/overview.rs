@@ -1,4 +1,5 @@
-//! Summaries of the cluster, a tenant or a namespace, over all brokers. Pulsar does not have these paths.
+//! Serves summaries of the cluster, a tenant or a namespace, aggregated over all brokers. Pulsar does not
+//! have these paths.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -14,34 +15,35 @@ use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Tenant};
-use super::routes::Need::{List, Metrics, TenantAdmin};
+use super::routes::Requirement::{List, Metrics, TenantAdmin};
 use super::routes::get;
 use super::{Routes, Service, brokers, targets};
-use crate::survey::{Broker, Choice, Overview, Storage, Summary};
+use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery};
 
-const ROWS: usize = 50;
+const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
-const BROKERS_AT_A_TIME: usize = 16;
-/// For another broker.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// What the bookies have told is used for so long for each of them: asking one takes a connection.
-const KEPT: Duration = Duration::from_millis(20);
+const CONCURRENT_BROKERS: usize = 16;
+/// Timeout for fetching another broker's summary.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Cache lifetime of the storage report, per bookie. Larger clusters cache it longer, because querying each
+/// bookie takes a connection.
+const STORAGE_TTL_PER_BOOKIE: Duration = Duration::from_millis(20);
 
-/// With the time until which it is used.
-type LastStorage = Arc<tokio::sync::Mutex<(Storage, Duration)>>;
+/// The cached storage report and its expiry time.
+type StorageCache = Arc<tokio::sync::Mutex<(Storage, Duration)>>;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/broker-stats/overview", get(Metrics, overview))
-        .wrapped(|router| router.layer(Extension(LastStorage::default())))
-        .route("/broker-stats/summary", get(Metrics, of_cluster))
-        .route("/tenants/{tenant}/summary", get(TenantAdmin, of_tenant))
-        .route("/namespaces/{tenant}/{namespace}/summary", get(List, of_namespace))
+        .wrapped(|router| router.layer(Extension(StorageCache::default())))
+        .route("/broker-stats/summary", get(Metrics, cluster_summary))
+        .route("/tenants/{tenant}/summary", get(TenantAdmin, tenant_summary))
+        .route("/namespaces/{tenant}/{namespace}/summary", get(List, namespace_summary))
 }
 
 async fn overview(
     service: Service,
-    Extension(last): Extension<LastStorage>,
+    Extension(last): Extension<StorageCache>,
     uri: OriginalUri,
     params: Params,
 ) -> AdminResult<Json<Overview>> {
@@ -50,58 +52,68 @@ async fn overview(
         let mut last = last.lock().await;
         if asked >= last.1 {
             last.0 = Storage::read(&service).await;
-            last.1 = service.clock.now() + KEPT * last.0.bookies.len() as u32;
+            last.1 = service.clock.now() + STORAGE_TTL_PER_BOOKIE * last.0.bookies.len() as u32;
         }
         last.0.clone()
     };
-    let (summary, storage) = join(of_cluster(service.clone(), uri, params), storage).await;
+    let (summary, storage) = join(cluster_summary(service.clone(), uri, params), storage).await;
     Ok(Json(Overview::new(summary?.0, storage)))
 }
 
-async fn of_cluster(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {
-    summary(&service, choice(&params)?, "broker-stats", &uri, &params).await
+async fn cluster_summary(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {
+    summary(&service, query(&params)?, "broker-stats", &uri, &params).await
 }
 
-async fn of_tenant(
+async fn tenant_summary(
     service: Service,
     Tenant(tenant): Tenant,
     uri: OriginalUri,
     params: Params,
 ) -> AdminResult<Json<Summary>> {
     service.store.tenant(&tenant).await?.ok_or_else(|| AdminError::not_found(format!("tenant {tenant}")))?;
-    let (_place, of) = (service.searches.admit(&tenant, "summary")?, format!("tenants/{tenant}"));
-    summary(&service, Choice { tenant: Some(tenant), ..choice(&params)? }, &of, &uri, &params).await
+    let (_permit, of) = (service.searches.admit(&tenant, "summary")?, format!("tenants/{tenant}"));
+    summary(&service, SummaryQuery { tenant: Some(tenant), ..query(&params)? }, &of, &uri, &params).await
 }
 
-async fn of_namespace(
+async fn namespace_summary(
     service: Service,
     Namespace(name): Namespace,
     uri: OriginalUri,
     params: Params,
 ) -> AdminResult<Json<Summary>> {
     targets::policies(&service, &name).await?;
-    let (_place, of) = (service.searches.admit(name.tenant(), "summary")?, format!("namespaces/{name}"));
-    summary(&service, Choice { namespace: Some(name.to_string()), ..choice(&params)? }, &of, &uri, &params)
-        .await
+    let (_permit, of) = (service.searches.admit(name.tenant(), "summary")?, format!("namespaces/{name}"));
+    summary(
+        &service,
+        SummaryQuery { namespace: Some(name.to_string()), ..query(&params)? },
+        &of,
+        &uri,
+        &params,
+    )
+    .await
 }
 
-fn choice(params: &Params) -> AdminResult<Choice> {
-    let limit =
-        params.get("limit").map_or(Some(ROWS), |limit| limit.parse().ok()).filter(|limit| *limit <= ROWS_MAX);
-    Ok(Choice {
+fn query(params: &Params) -> AdminResult<SummaryQuery> {
+    let limit = params
+        .get("limit")
+        .map_or(Some(ROWS_DEFAULT), |limit| limit.parse().ok())
+        .filter(|limit| *limit <= ROWS_MAX);
+    Ok(SummaryQuery {
         tenant: None,
         namespace: None,
         text: params.get("match").unwrap_or_default().to_owned(),
         sort: params.get("sort").unwrap_or("backlog").parse().map_err(AdminError::bad_request)?,
-        limit: limit
-            .ok_or_else(|| AdminError::bad_request(format!("limit takes a whole number up to {ROWS_MAX}")))?,
+        limit: limit.ok_or_else(|| {
+            AdminError::bad_request(format!("limit must be a whole number up to {ROWS_MAX}"))
+        })?,
     })
 }
 
-/// `of` is the beginning of the path under which other brokers answer the same.
+/// Builds this broker's summary and merges in those of the other brokers. `of` is the path prefix under which
+/// they serve the same summary.
 async fn summary(
     service: &Arc<BrokerService>,
-    choice: Choice,
+    query: SummaryQuery,
     of: &str,
     uri: &OriginalUri,
     params: &Params,
@@ -113,22 +125,24 @@ async fn summary(
         );
     }
     let path = format!("/admin/v2/{of}/summary?{}&{THIS_BROKER}=true", uri.query().unwrap_or_default());
-    let others =
-        stream::iter(others).map(|broker| ask(service, broker, &path)).buffer_unordered(BROKERS_AT_A_TIME);
-    let others = others.fold(Summary::default(), |all, one| ready(all.merge(one, &choice)));
-    let (own, others) = join(own(service, choice.clone()), others).await;
+    let others = stream::iter(others)
+        .map(|broker| peer_summary(service, broker, &path))
+        .buffer_unordered(CONCURRENT_BROKERS);
+    let others = others.fold(Summary::default(), |all, one| ready(all.merge(one, &query)));
+    let (own, others) = join(own(service, query.clone()), others).await;
     let own = own.ok_or_else(|| {
-        AdminError::new(StatusCode::SERVICE_UNAVAILABLE, "the topics could not be counted; try again")
+        AdminError::new(StatusCode::SERVICE_UNAVAILABLE, "the topics could not be counted; retry the request")
     })?;
-    Ok(Json(own.merge(others, &choice)))
+    Ok(Json(own.merge(others, &query)))
 }
 
-async fn own(service: &Arc<BrokerService>, choice: Choice) -> Option<Summary> {
+async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summary> {
     let (census, time_ms) = (service.census().await?, service.clock.unix_ms());
-    let is_of_operator = choice.tenant.is_none() && choice.namespace.is_none();
-    let count = move || Summary::of(&census, &choice, time_ms);
-    // An operator needs the answer most when the cores are busy.
-    let summary = match is_of_operator {
+    let is_cluster_wide = query.tenant.is_none() && query.namespace.is_none();
+    let count = move || Summary::of(&census, &query, time_ms);
+    // A cluster-wide summary bypasses the shared CPU queue, because operators need it most when the CPU is
+    // busy.
+    let summary = match is_cluster_wide {
         true => tokio::task::spawn_blocking(count).await.ok()?,
         false => service.searches.counting.compute(count).await?,
     };
@@ -139,14 +153,16 @@ async fn own(service: &Arc<BrokerService>, choice: Choice) -> Option<Summary> {
     })
 }
 
-async fn ask(service: &BrokerService, broker: BrokerRecord, path: &str) -> Summary {
-    let answer =
-        match tokio::time::timeout(PATIENCE, service.peers.call(&broker.addresses(), Method::GET, path, ""))
-            .await
-        {
-            Ok(answer) => answer.map_err(|error| error.to_string()).and_then(|answer| answer.json()),
-            Err(_) => Err(format!("no answer in {PATIENCE:?}")),
-        };
+async fn peer_summary(service: &BrokerService, broker: BrokerRecord, path: &str) -> Summary {
+    let answer = match tokio::time::timeout(
+        PEER_TIMEOUT,
+        service.peers.call(&broker.addresses(), Method::GET, path, ""),
+    )
+    .await
+    {
+        Ok(answer) => answer.map_err(|error| error.to_string()).and_then(|answer| answer.json()),
+        Err(_) => Err(format!("no response within {PEER_TIMEOUT:?}")),
+    };
     answer.unwrap_or_else(|error| Summary {
         brokers: vec![Broker { id: broker.broker_id, error: Some(error), ..Broker::default() }],
         ..Summary::default()

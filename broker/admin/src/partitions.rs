@@ -1,4 +1,4 @@
-//! Partitioned topics: their number of partitions, and statistics over all of them.
+//! Serves partitioned topics: their partition count, and statistics over all partitions.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, Namespace, OfDomain, Params, Topic};
-use super::routes::Need::{Lookup, TenantAdmin};
+use super::extract::{Body, Namespace, Params, RouteDomain, Topic};
+use super::routes::Requirement::{Lookup, TenantAdmin};
 use super::routes::{get, post};
 use super::topics::check_source;
 use super::{Routes, Service, merged_stats, message_id, targets};
 
-/// Tools ask it of every topic.
-pub(super) fn of_segments() -> Routes {
+/// Returns the partition metadata route for segments, because tools request it for every topic.
+pub(super) fn segment_routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/partitions", get(Lookup, read))
 }
 
@@ -38,12 +38,12 @@ pub(super) fn routes() -> Routes {
         .route("/{tenant}/{namespace}/{topic}/terminate/partitions", post(TenantAdmin, terminate))
 }
 
-/// Tools send a bare number, or an object with properties.
+/// The body of a request that sets a partition count: a plain number, or an object with properties.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Partitions {
     Count(u32),
-    /// In quotes, as some clients send it.
+    /// A number in a JSON string, as some clients send it.
     Text(String),
     Full {
         partitions: u32,
@@ -58,7 +58,8 @@ impl Partitions {
             Partitions::Count(partitions) => (partitions, None),
             Partitions::Text(text) => {
                 let partitions = text.trim().parse();
-                let no_number = |_| AdminError::bad_request(format!("{text:?} is no number of partitions"));
+                let no_number =
+                    |_| AdminError::bad_request(format!("{text:?} is not a valid number of partitions"));
                 (partitions.map_err(no_number)?, None)
             }
             Partitions::Full { partitions, properties } => (partitions, properties),
@@ -68,7 +69,7 @@ impl Partitions {
 
 async fn list(
     service: Service,
-    OfDomain(domain): OfDomain,
+    RouteDomain(domain): RouteDomain,
     Namespace(name): Namespace,
 ) -> AdminResult<Json<Vec<String>>> {
     targets::policies(&service, &name).await?;
@@ -116,14 +117,14 @@ async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminR
 
 pub(super) async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
     let (record, mut partitions) =
-        of_partitions(&service, &topic, "stats", async |handle| handle.measured_stats().await).await?;
+        query_partitions(&service, &topic, "stats", async |handle| handle.measured_stats().await).await?;
     let mut all = merged_stats::of(partitions.values());
-    // Unused ones have empty statistics.
+    // Partitions that have never been used are reported with empty statistics.
     let unused = serde_json::to_value(TopicStats::default()).map_err(AdminError::internal)?;
     for partition in 0..record["partitions"].as_u64().and_then(|n| u32::try_from(n).ok()).unwrap_or(0) {
         partitions.entry(topic.with_partition(partition).to_string()).or_insert_with(|| unused.clone());
     }
-    // Single partitions are left out only on demand.
+    // Per-partition statistics are included unless the caller opts out.
     if params.get("perPartition") == Some("false") {
         partitions.clear();
     }
@@ -134,7 +135,7 @@ pub(super) async fn stats(service: Service, Topic(topic): Topic, params: Params)
 
 async fn internal_stats(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let (record, partitions) =
-        of_partitions(&service, &topic, "internalStats", async |handle| handle.internal_stats().await)
+        query_partitions(&service, &topic, "internalStats", async |handle| handle.internal_stats().await)
             .await?;
     Ok(Json(json!({ "metadata": record, "partitions": partitions })))
 }
@@ -145,7 +146,7 @@ async fn terminate(service: Service, Topic(topic): Topic) -> AdminResult<Json<Va
     for partition in 0..record.partitions {
         let name = topic.with_partition(partition);
         let position = match service.remote_owner(&name).await? {
-            Some(owner) => targets::ask_owner(&service, &owner, Method::POST, &name, "terminate").await?,
+            Some(owner) => targets::call_owner(&service, &owner, Method::POST, &name, "terminate").await?,
             None => message_id::to_json(&name, targets::load(&service, &name).await?.terminate().await?),
         };
         last.insert(partition.to_string(), position);
@@ -157,13 +158,13 @@ async fn metadata(service: &BrokerService, topic: &TopicName) -> AdminResult<Par
     let found = service.store.partitions(topic).await?;
     found.ok_or_else(|| {
         AdminError::not_found(format!("partitioned topic {topic}"))
-            .with_hint("for a topic without partitions use the plain verb, such as `stats`")
+            .with_hint("for a non-partitioned topic, use the plain command, such as `stats`")
     })
 }
 
-/// What every partition that was used already answers, by its name, beside the topic's metadata. `call` is the path of the
-/// same question at another broker.
-async fn of_partitions<T: Serialize>(
+/// Queries every partition that has been used. Returns the topic's metadata and the results by partition
+/// name. `ask` queries a local partition; `call` is the equivalent path on another broker.
+async fn query_partitions<T: Serialize>(
     service: &BrokerService,
     topic: &TopicName,
     call: &str,
@@ -176,7 +177,7 @@ async fn of_partitions<T: Serialize>(
             return Ok::<_, AdminError>(None);
         }
         let answer = match service.remote_owner(&name).await? {
-            Some(owner) => targets::ask_owner(service, &owner, Method::GET, &name, call).await?,
+            Some(owner) => targets::call_owner(service, &owner, Method::GET, &name, call).await?,
             None => {
                 let answer = ask(targets::load(service, &name).await?).await?;
                 serde_json::to_value(answer).map_err(AdminError::internal)?

@@ -1,4 +1,5 @@
-//! Permissions of roles on namespaces and topics, stored as Pulsar stores them. `access` enforces them.
+//! Serves the permissions of roles on namespaces, topics and subscriptions, stored in Pulsar's format. The
+//! `access` module enforces them.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +13,15 @@ use serde_json::{Map, Value, json};
 use super::error::AdminResult;
 use super::extract::{Body, Last, Namespace, Subscription, Topic};
 use super::policies::{change, object_at, property_of};
-use super::routes::Need::TenantAdmin;
+use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post};
 use super::{Routes, Service};
 
-const OF_NAMESPACE: &str = "namespace_auth";
-const OF_TOPICS: &str = "destination_auth";
-const OF_SUBSCRIPTIONS: &str = "subscription_auth_roles";
+const NAMESPACE_GRANTS: &str = "namespace_auth";
+const TOPIC_GRANTS: &str = "destination_auth";
+const SUBSCRIPTION_GRANTS: &str = "subscription_auth_roles";
 
-pub(super) fn of_namespaces() -> Routes {
+pub(super) fn namespace_routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/permissions";
     Routes::new()
         .route(path, get(TenantAdmin, read_namespace))
@@ -30,11 +31,11 @@ pub(super) fn of_namespaces() -> Routes {
             &format!("{path}/{{role}}"),
             post(TenantAdmin, grant_namespace).delete(TenantAdmin, revoke_namespace),
         )
-        // Pulsar's tools leave the middle part out here.
+        // Pulsar's tools omit the `subscription/` segment from this path.
         .route(&format!("{path}/{{subscription}}/{{role}}"), delete(TenantAdmin, revoke_subscription))
 }
 
-pub(super) fn of_topics() -> Routes {
+pub(super) fn topic_routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/permissions", get(TenantAdmin, read_topic)).route(
         "/{tenant}/{namespace}/{topic}/permissions/{role}",
         post(TenantAdmin, grant_topic).delete(TenantAdmin, revoke_topic),
@@ -56,7 +57,7 @@ async fn edit(
 ) -> AdminResult<NoContent> {
     change(service, name, |record| {
         let auth = object_at(record, GRANTS);
-        for property in [OF_NAMESPACE, OF_TOPICS, OF_SUBSCRIPTIONS] {
+        for property in [NAMESPACE_GRANTS, TOPIC_GRANTS, SUBSCRIPTION_GRANTS] {
             object_at(auth, property);
         }
         edit(auth);
@@ -65,7 +66,7 @@ async fn edit(
 }
 
 async fn read_namespace(service: Service, Namespace(name): Namespace) -> AdminResult<Json<Value>> {
-    Ok(or_empty(&auth(&service, &name).await?[OF_NAMESPACE]))
+    Ok(or_empty(&auth(&service, &name).await?[NAMESPACE_GRANTS]))
 }
 
 async fn grant_namespace(
@@ -76,7 +77,7 @@ async fn grant_namespace(
 ) -> AdminResult<NoContent> {
     let actions: Vec<Action> = body.json()?;
     edit(&service, &name, |auth| {
-        object_at(auth, OF_NAMESPACE).insert(role.clone(), json!(actions));
+        object_at(auth, NAMESPACE_GRANTS).insert(role.clone(), json!(actions));
     })
     .await
 }
@@ -87,14 +88,14 @@ async fn revoke_namespace(
     Last(role): Last<String>,
 ) -> AdminResult<NoContent> {
     edit(&service, &name, |auth| {
-        object_at(auth, OF_NAMESPACE).remove(&role);
+        object_at(auth, NAMESPACE_GRANTS).remove(&role);
     })
     .await
 }
 
-/// The roles that may use each subscription.
+/// Returns the roles that may use each restricted subscription of a namespace.
 async fn read_subscriptions(service: Service, Namespace(name): Namespace) -> AdminResult<Json<Value>> {
-    Ok(or_empty(&auth(&service, &name).await?[OF_SUBSCRIPTIONS]))
+    Ok(or_empty(&auth(&service, &name).await?[SUBSCRIPTION_GRANTS]))
 }
 
 async fn grant_subscription(
@@ -106,7 +107,7 @@ async fn grant_subscription(
     super::extract::check_new_subscription(&subscription)?;
     let roles: BTreeSet<String> = body.json()?;
     edit(&service, &name, |auth| {
-        object_at(auth, OF_SUBSCRIPTIONS).insert(subscription.clone(), json!(roles));
+        object_at(auth, SUBSCRIPTION_GRANTS).insert(subscription.clone(), json!(roles));
     })
     .await
 }
@@ -118,26 +119,27 @@ async fn revoke_subscription(
     Last(role): Last<String>,
 ) -> AdminResult<NoContent> {
     edit(&service, &name, |auth| {
-        let of_subscriptions = object_at(auth, OF_SUBSCRIPTIONS);
-        if let Some(Value::Array(roles)) = of_subscriptions.get_mut(&subscription) {
+        let subscription_grants = object_at(auth, SUBSCRIPTION_GRANTS);
+        if let Some(Value::Array(roles)) = subscription_grants.get_mut(&subscription) {
             roles.retain(|known| *known != role);
         }
-        of_subscriptions.retain(|_, roles| roles.as_array().is_some_and(|roles| !roles.is_empty()));
+        subscription_grants.retain(|_, roles| roles.as_array().is_some_and(|roles| !roles.is_empty()));
     })
     .await
 }
 
-/// A partition may have grants of its own.
+/// Returns the name under which a topic's permissions are stored. A partition has its own; a segment uses
+/// those of its scalable topic.
 fn granted_as(topic: &TopicName) -> TopicName {
     if topic.form() == Form::Regular { topic.clone() } else { topic.whole() }
 }
 
-/// The topic's own grants together with those of its namespace.
+/// Returns a topic's permissions merged with those of its namespace.
 async fn read_topic(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let auth = auth(&service, topic.namespace()).await?;
-    let Json(mut granted) = or_empty(&auth[OF_NAMESPACE]);
+    let Json(mut granted) = or_empty(&auth[NAMESPACE_GRANTS]);
     if let (Some(all), Some(own)) =
-        (granted.as_object_mut(), auth[OF_TOPICS][granted_as(&topic).as_str()].as_object())
+        (granted.as_object_mut(), auth[TOPIC_GRANTS][granted_as(&topic).as_str()].as_object())
     {
         for (role, actions) in own {
             let lists = [all.get(role), Some(actions)].into_iter().flatten().filter_map(Value::as_array);
@@ -161,8 +163,8 @@ async fn grant_topic(
 ) -> AdminResult<NoContent> {
     let actions: Vec<Action> = body.json()?;
     edit(&service, topic.namespace(), |auth| {
-        let of_topic = object_at(object_at(auth, OF_TOPICS), granted_as(&topic).as_str());
-        of_topic.insert(role.clone(), json!(actions));
+        let grants = object_at(object_at(auth, TOPIC_GRANTS), granted_as(&topic).as_str());
+        grants.insert(role.clone(), json!(actions));
     })
     .await
 }
@@ -173,9 +175,9 @@ async fn revoke_topic(
     Last(role): Last<String>,
 ) -> AdminResult<NoContent> {
     edit(&service, topic.namespace(), |auth| {
-        let of_topics = object_at(auth, OF_TOPICS);
-        object_at(of_topics, granted_as(&topic).as_str()).remove(&role);
-        of_topics.retain(|_, granted| granted.as_object().is_some_and(|granted| !granted.is_empty()));
+        let topic_routes = object_at(auth, TOPIC_GRANTS);
+        object_at(topic_routes, granted_as(&topic).as_str()).remove(&role);
+        topic_routes.retain(|_, granted| granted.as_object().is_some_and(|granted| !granted.is_empty()));
     })
     .await
 }

@@ -1,4 +1,5 @@
-//! The policies of namespaces and of topics, one by one: each path is one row of [`POLICIES`].
+//! Serves the individual policies of namespaces and topics. Each policy path corresponds to one row of
+//! [`POLICIES`].
 
 use std::sync::Arc;
 
@@ -16,18 +17,18 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::error::{AdminError, AdminResult, not_part};
+use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{Body, InPath, Last, Namespace, Params, Topic};
-use super::routes::Need::TenantAdmin;
+use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post, put};
 use super::{Routes, Service, applied, dead_letters, targets, unsupported};
 
-/// Property of the record.
+/// The property of a policy record that holds the backlog quotas.
 pub(super) const BACKLOG_QUOTAS: &str = "backlog_quota_map";
 
-pub(super) fn of_namespaces() -> Routes {
+pub(super) fn namespace_routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}";
-    below(path)
+    policy_routes(path)
         .route(
             &format!("{path}/property/{{key}}"),
             get(TenantAdmin, read_property).delete(TenantAdmin, remove_property),
@@ -35,14 +36,14 @@ pub(super) fn of_namespaces() -> Routes {
         .route(&format!("{path}/property/{{key}}/{{value}}"), put(TenantAdmin, set_property))
 }
 
-pub(super) fn of_topics() -> Routes {
+pub(super) fn topic_routes() -> Routes {
     let path = "/{tenant}/{namespace}/{topic}";
-    below(path)
+    policy_routes(path)
         .route(&format!("{path}/policies"), delete(TenantAdmin, remove_all))
         .route(&format!("{path}/{{subscription}}/dispatchRate"), get(TenantAdmin, read_subscription_rate))
 }
 
-fn below(path: &str) -> Routes {
+fn policy_routes(path: &str) -> Routes {
     Routes::new()
         .route(&format!("{path}/backlogQuotaMap"), get(TenantAdmin, backlog_quotas))
         .route(
@@ -58,7 +59,7 @@ fn below(path: &str) -> Routes {
         )
 }
 
-/// Whose policies a path is about.
+/// The namespace or topic whose policies a request refers to.
 enum Level {
     Namespace(NamespaceName),
     Topic(TopicName),
@@ -79,7 +80,8 @@ impl FromRequestParts<Arc<BrokerService>> for Level {
 }
 
 impl Level {
-    /// 404 for a policy that is not known here, 501 for one of a part of Pulsar that is not.
+    /// Returns the policy served at `path`. Returns 404 for an unknown policy, and 501 for a policy of an
+    /// unimplemented Pulsar feature.
     fn find(&self, path: &str) -> AdminResult<&'static Policy> {
         let path_of = |policy: &Policy| match self {
             Level::Namespace(_) => policy.namespace_path,
@@ -89,11 +91,11 @@ impl Level {
         };
         POLICIES.iter().find(|policy| path_of(policy) == path).ok_or_else(|| {
             unsupported::policy(path)
-                .map_or_else(|| AdminError::not_found(format!("a policy called {path}")), not_part)
+                .map_or_else(|| AdminError::not_found(format!("policy {path}")), not_implemented)
         })
     }
 
-    /// One property of the record; `None` while it is unset.
+    /// Returns one property of this level's policy record, or `None` if it is unset.
     async fn value(&self, service: &BrokerService, property: &str) -> AdminResult<Option<Value>> {
         match self {
             Level::Namespace(name) => property_of(service, name, property).await,
@@ -103,7 +105,8 @@ impl Level {
         }
     }
 
-    /// What tools are answered while nothing is set: of these policies they read an answer always.
+    /// Returns the value to report for an unset policy for which Pulsar's tools always expect a response
+    /// body.
     fn unset(&self, path: &str) -> Option<Value> {
         Some(match (path, self) {
             ("schemaValidationEnforced", _)
@@ -123,7 +126,8 @@ impl Level {
         })
     }
 
-    /// 404 for a topic without a namespace. (Changing the policies of a missing namespace is refused anyway.)
+    /// Returns 404 if a topic's namespace does not exist. At the namespace level, the update itself fails in
+    /// that case.
     async fn check_namespace(&self, service: &BrokerService) -> AdminResult<()> {
         match self {
             Level::Namespace(_) => Ok(()),
@@ -161,7 +165,8 @@ impl Level {
     }
 }
 
-/// With `applied=true`, returns the value in force for a topic: its own, its namespace's, or the brokers' default.
+/// Returns a policy's value. With `applied=true`, returns the effective value for a topic: its own, its
+/// namespace's, or the brokers' default.
 async fn read(
     service: Service,
     level: Level,
@@ -173,33 +178,34 @@ async fn read(
         return Ok(Json(applied::unlimited_dispatch_rate()).into_response());
     }
     if unsupported::policy(&path).is_some() {
-        return Ok(or_nothing(level.unset(&path)));
+        return Ok(or_no_content(level.unset(&path)));
     }
     let property = level.find(&path)?.property;
     let mut value = level.value(&service, property).await?;
     if is_applied && value.as_ref().is_none_or(|value| value == "UNDEFINED") {
         match &level {
-            Level::Topic(topic) => value = applied::of_topic(&service, topic, property).await?,
-            // Pulsar applies no other policy of a namespace.
+            Level::Topic(topic) => value = applied::topic_default(&service, topic, property).await?,
+            // This is the only namespace policy for which Pulsar honors `applied=true`.
             Level::Namespace(_) if path == "schemaValidationEnforced" => {
-                value = applied::of_brokers(&service, property).await?
+                value = applied::broker_default(&service, property).await?
             }
             Level::Namespace(_) => {}
         }
     }
-    Ok(or_nothing(value.or_else(|| level.unset(&path))))
+    Ok(or_no_content(value.or_else(|| level.unset(&path))))
 }
 
-/// A subscription has no rate of its own, so the rate for all subscriptions of its topic applies.
+/// Returns a subscription's dispatch rate. Subscriptions have no individual rate, so `applied=true` returns
+/// the topic's per-subscription rate.
 async fn read_subscription_rate(service: Service, level: Level, params: Params) -> AdminResult<Response> {
     if !params.flag("applied") {
-        return Ok(or_nothing(None));
+        return Ok(or_no_content(None));
     }
     read(service, level, Last("subscriptionDispatchRate".to_owned()), params).await
 }
 
-/// The value comes in the body or, from some tools, in the query under the policy's name. Some unset a policy by setting it to
-/// nothing.
+/// Sets a policy. The value is in the body or, from some tools, in a query parameter named after the policy.
+/// An empty or null value unsets the policy, except that it turns a switch on.
 async fn write(
     service: Service,
     Extension(caller): Extension<Caller>,
@@ -224,7 +230,7 @@ async fn write(
         value = json!(true);
     }
     if !value.is_null() && !kind.fits(&value) {
-        return Err(AdminError::precondition(format!("{path} is set to {}", kind.description())));
+        return Err(AdminError::precondition(format!("the value of {path} must be {}", kind.description())));
     }
     if *kind == Kind::DeadLetters {
         dead_letters::check_target(&service, &caller, &value).await?;
@@ -241,13 +247,15 @@ async fn write(
     level.set(&service, property, value).await
 }
 
-/// No bookie can join a running standalone: its topics would stop at their next ledger.
+/// Rejects an ensemble size above a standalone's bookie count. No bookie can join a running standalone, so
+/// its topics would stall at their next ledger.
 async fn check_ensemble(service: &BrokerService, persistence: &Value) -> AdminResult<()> {
     let bookies = Bookies::read(&service.metadata).await.map_err(StoreError::from)?;
     let count = bookies.writable().chain(bookies.read_only()).count();
     match persistence["bookkeeperEnsemble"].as_u64() {
         Some(wanted) if wanted > count as u64 => Err(AdminError::precondition(format!(
-            "an ensemble of {wanted} needs as many bookies and this standalone has {count}; start it with --bookies {wanted}"
+            "an ensemble of {wanted} needs {wanted} bookies, but this standalone has {count}; start it \
+             with --bookies {wanted}"
         ))),
         _ => Ok(()),
     }
@@ -308,12 +316,12 @@ fn quota_type(params: &Params) -> AdminResult<&str> {
         None => Ok("destination_storage"),
         Some(kind @ ("destination_storage" | "message_age")) => Ok(kind),
         Some(other) => Err(AdminError::precondition(format!(
-            "{other} is no backlog quota type; use destination_storage or message_age"
+            "{other} is not a backlog quota type; use destination_storage or message_age"
         ))),
     }
 }
 
-/// One of a namespace's own properties.
+/// The path parameters that name a user-defined namespace property and, when it is set, its value.
 #[derive(Deserialize)]
 struct PropertyPath {
     key: String,
@@ -348,7 +356,7 @@ async fn remove_property(
     change(&service, &name, |record| drop(object_at(record, "properties").remove(&path.key))).await
 }
 
-/// One property of a namespace's record; `None` while it is unset.
+/// Returns one property of a namespace's policy record, or `None` if it is unset.
 pub(super) async fn property_of(
     service: &BrokerService,
     name: &NamespaceName,
@@ -370,7 +378,8 @@ pub(super) fn property_in(
     Ok(record.remove(property).filter(|value| !value.is_null()))
 }
 
-/// Changes a namespace's record as JSON. 412 if what results are no policies. Properties that become `null` are removed.
+/// Edits a namespace's policy record as JSON and removes properties that become `null`. Returns 412 if the
+/// result is not a valid record.
 pub(super) async fn change(
     service: &BrokerService,
     name: &NamespaceName,
@@ -378,10 +387,14 @@ pub(super) async fn change(
 ) -> AdminResult<NoContent> {
     let apply = |policies: &mut Policies| {
         let invalid =
-            |error: serde_json::Error| StoreError::Invalid(format!("these are no policies: {error}"));
+            |error: serde_json::Error| StoreError::Invalid(format!("invalid namespace policies: {error}"));
         let mut record = match serde_json::to_value(&*policies).map_err(invalid)? {
             Value::Object(record) => record,
-            other => return Err(StoreError::Invalid(format!("policies are no JSON object: {other}"))),
+            other => {
+                return Err(StoreError::Invalid(format!(
+                    "the namespace policies are not a JSON object: {other}"
+                )));
+            }
         };
         edit(&mut record);
         record.retain(|_, value| !value.is_null());
@@ -392,7 +405,8 @@ pub(super) async fn change(
     Ok(NoContent)
 }
 
-/// Where a namespace's record has the value: some properties hold one for each cluster.
+/// Returns the JSON object and key under which a namespace's record stores `property`. Some properties are
+/// maps with one value per cluster.
 fn place<'a>(
     record: &'a mut Map<String, Value>,
     property: &'a str,
@@ -404,27 +418,30 @@ fn place<'a>(
     }
 }
 
-/// Refuses what would be a replication: more than one cluster, or another one than the `own`.
+/// Parses a list of replication clusters. Returns 501 if it would require geo-replication: more than one
+/// cluster, or a cluster other than `own`.
 fn check_replication(clusters: &Value, own: Option<&str>) -> AdminResult<Vec<String>> {
     let names: Vec<String> = serde_json::from_value(clusters.clone()).unwrap_or_default();
     let is_remote = own.is_some_and(|own| names.iter().any(|name| name != own));
     match names.len() > 1 || is_remote {
-        true => Err(not_part("the replication to other clusters")),
+        true => Err(not_implemented("replication to other clusters")),
         false => Ok(names),
     }
 }
 
-/// The same for a namespace, which may be given to another cluster that exists: a peer serves it then, or this one goes on.
+/// Validates a namespace's replication clusters: at most one, which must exist. It may be another cluster; a
+/// peer then serves the namespace, and otherwise this cluster continues to.
 pub(super) async fn check_clusters(service: &BrokerService, clusters: &Value) -> AdminResult<()> {
     Ok(service.store.check_clusters(&check_replication(clusters, None)?).await?)
 }
 
-/// 204 for what is not set.
-pub(super) fn or_nothing(value: Option<Value>) -> Response {
+/// Returns the value as JSON, or 204 if it is unset.
+pub(super) fn or_no_content(value: Option<Value>) -> Response {
     value.map_or_else(|| NoContent.into_response(), |value| Json(value).into_response())
 }
 
-/// The object below a property; made anew if there is none.
+/// Returns the JSON object stored under `property`, first replacing a missing or non-object value with an
+/// empty object.
 pub(super) fn object_at<'a>(
     record: &'a mut Map<String, Value>,
     property: &str,
@@ -433,5 +450,5 @@ pub(super) fn object_at<'a>(
     if !value.is_object() {
         *value = json!({});
     }
-    value.as_object_mut().expect("made an object just above")
+    value.as_object_mut().expect("the value was just set to an object")
 }

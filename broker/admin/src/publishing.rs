@@ -1,7 +1,7 @@
-//! `/topics`: publishes messages over HTTP.
+//! Serves `/topics`, which publishes messages over HTTP.
 //!
-//! The messages for one partition are stored in order. Values arrive as text, so a type that cannot be written from text alone,
-//! such as Avro's binary form, is refused.
+//! The messages for one partition are stored in order. Values arrive as text, so a schema type that cannot be
+//! encoded from text alone, such as binary Avro, is rejected.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,9 +21,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Topic};
-use super::routes::Need::Publish;
+use super::routes::Requirement::Publish;
 use super::routes::post;
-use super::schemas::Posted;
+use super::schemas::SchemaBody;
 use super::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
@@ -35,18 +35,19 @@ pub(super) fn routes() -> Routes {
     Routes::new().nest("/topics/persistent", topics()).nest("/topics/non-persistent", topics())
 }
 
-/// The number of messages in one request. A message can take three bytes of the request, and hundreds in memory and in the answer.
-/// A body of 1 MiB cannot hold this many messages that have a payload field.
+/// Maximum number of messages in one request. A message can take three bytes in the request but hundreds in
+/// memory and in the response. A body of 1 MiB cannot hold this many messages that have a payload field.
 const MESSAGES_MAX: usize = 82_000;
 
-/// The bytes that one text may take when it is repeated for each message: `producerName` in storage, `errorMsg` in the answer.
+/// Maximum total size of a string that is repeated for every message: `producerName` in storage, `errorMsg`
+/// in the response.
 const REPEATED_BYTES_MAX: usize = 4 << 20;
 
-/// The length of the `errorMsg` of one message. It can repeat the topic's name.
+/// Maximum length of one message's `errorMsg`, which may include the topic name.
 const REASON_BYTES_MAX: usize = 512;
 
-/// The types that [`encode`] can write.
-const WRITTEN: [Type; 10] = [
+/// The schema types that [`encode`] supports.
+const ENCODABLE_TYPES: [Type; 10] = [
     Type::None,
     Type::String,
     Type::Json,
@@ -64,17 +65,18 @@ const WRITTEN: [Type; 10] = [
 struct Messages {
     #[serde(default)]
     producer_name: Option<String>,
-    /// A schema as JSON in a text.
+    /// The messages' schema, as a string that contains JSON.
     #[serde(default)]
     value_schema: Option<String>,
-    /// One that the topic has already, in place of that.
+    /// The version of a schema that the topic already has, as an alternative to `value_schema`.
     #[serde(default)]
     schema_version: Option<i64>,
     #[serde(deserialize_with = "bounded_messages")]
     messages: Vec<Message>,
 }
 
-/// Stops at the first message beyond the limit, so that the others take no memory.
+/// Deserializes the message list and fails at the first message over `MESSAGES_MAX`, so that the rest are
+/// never allocated.
 fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Message>, D::Error> {
     struct Bounded;
 
@@ -89,7 +91,9 @@ fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Me
             let mut messages = Vec::new();
             while let Some(message) = list.next_element()? {
                 if messages.len() == MESSAGES_MAX {
-                    return Err(de::Error::custom(format!("a request has at most {MESSAGES_MAX} messages")));
+                    return Err(de::Error::custom(format!(
+                        "a request may contain at most {MESSAGES_MAX} messages"
+                    )));
                 }
                 messages.push(message);
             }
@@ -140,7 +144,7 @@ impl MessageResult {
     fn new(outcome: Result<Stored, ClientError>, partition: Option<u32>, reason_bytes_max: usize) -> Self {
         match outcome {
             Ok(stored) => {
-                // Pulsar confirms a duplicate with this id.
+                // A deduplicated message has no position; Pulsar reports -1:-1 for it.
                 let position =
                     stored.position.map_or_else(|| "-1:-1".into(), |position| position.to_string());
                 let message_id = format!("{position}:{}", partition.map_or(-1, i64::from));
@@ -178,14 +182,17 @@ async fn publish(
     let repeated_bytes_max = REPEATED_BYTES_MAX / count.max(1);
     if batch.producer_name.as_ref().is_some_and(|name| name.len() > repeated_bytes_max) {
         let reason = format!(
-            "producerName is stored with each message, so it has at most {repeated_bytes_max} bytes in a request of {count} messages"
+            "producerName is stored with each message, so it may have at most {repeated_bytes_max} bytes \
+             in a request of {count} messages"
         );
         return Err(AdminError::precondition(reason));
     }
     targets::policies(service, topic.namespace()).await?;
     let partitions = service.topics.partitions_for_use(topic, true).await?;
     if partition.is_some_and(|partition| partition >= partitions) {
-        return Err(AdminError::precondition(format!("{topic} has {partitions} partitions")));
+        return Err(AdminError::precondition(format!(
+            "the requested partition does not exist: {topic} has {partitions} partitions"
+        )));
     }
     service.check_plaintext_allowed(topic).await?;
     let (version, of) = schema(service, topic, &batch).await?;
@@ -218,7 +225,8 @@ async fn publish(
     Ok(Json(Published { message_publish_results: results.collect(), schema_version: version.unwrap_or(0) }))
 }
 
-/// Applies the schema policies. Returns the version that the messages carry, and the type in which their text is written.
+/// Resolves the request's schema under the topic's schema policies. Returns the schema version for the
+/// messages and the type into which their text is encoded.
 async fn schema(
     service: &BrokerService,
     topic: &TopicName,
@@ -231,15 +239,15 @@ async fn schema(
         return Ok((Some(version), record.schema.r#type()));
     }
     let Some(text) = &batch.value_schema else { return without_schema(service, topic).await };
-    let posted: Posted = serde_json::from_str(text)
-        .map_err(|error| AdminError::bad_request(format!("valueSchema is no schema: {error}")))?;
-    if posted.is_of_bytes() {
+    let posted: SchemaBody = serde_json::from_str(text)
+        .map_err(|error| AdminError::bad_request(format!("valueSchema is not a valid schema: {error}")))?;
+    if posted.is_schemaless() {
         return without_schema(service, topic).await;
     }
     let schema = posted.into_schema(topic)?;
-    // Checked before the schema is added to the topic.
-    if !WRITTEN.contains(&schema.r#type()) {
-        return Err(unwritten(schema.r#type()));
+    // An unsupported type must be rejected before the schema is added to the topic.
+    if !ENCODABLE_TYPES.contains(&schema.r#type()) {
+        return Err(unsupported_type(schema.r#type()));
     }
     Ok((Some(service.register_schema(topic, &schema).await?), schema.r#type()))
 }
@@ -250,9 +258,9 @@ async fn without_schema(service: &BrokerService, topic: &TopicName) -> AdminResu
 
 fn encode(of: Type, text: &str) -> AdminResult<Bytes> {
     fn number<T: std::str::FromStr>(text: &str) -> AdminResult<T> {
-        text.trim()
-            .parse()
-            .map_err(|_| AdminError::precondition(format!("{text:?} is no value of the schema's type")))
+        text.trim().parse().map_err(|_| {
+            AdminError::precondition(format!("{text:?} is not a valid value for the schema's type"))
+        })
     }
     Ok(match of {
         Type::None | Type::String | Type::Json => Bytes::from(text.to_owned()),
@@ -263,12 +271,14 @@ fn encode(of: Type, text: &str) -> AdminResult<Bytes> {
         Type::Int64 => number::<i64>(text)?.to_be_bytes().to_vec().into(),
         Type::Float => number::<f32>(text)?.to_be_bytes().to_vec().into(),
         Type::Double => number::<f64>(text)?.to_be_bytes().to_vec().into(),
-        other => return Err(unwritten(other)),
+        other => return Err(unsupported_type(other)),
     })
 }
 
-fn unwritten(of: Type) -> AdminError {
-    AdminError::precondition(format!("messages of type {of:?} cannot be written from text; use a client"))
+fn unsupported_type(of: Type) -> AdminError {
+    AdminError::precondition(format!(
+        "messages of schema type {of:?} cannot be published as text; use a client library"
+    ))
 }
 
 fn metadata(
@@ -314,7 +324,7 @@ mod tests {
         assert_eq!(encoded(Type::Bool, "true"), Some(vec![1]));
         assert_eq!(encoded(Type::Double, "1"), Some(1_f64.to_be_bytes().to_vec()));
         assert_eq!((encoded(Type::Int8, "300"), encoded(Type::Avro, "{}")), (None, None));
-        for of in WRITTEN {
+        for of in ENCODABLE_TYPES {
             assert!(encoded(of, "1").or(encoded(of, "true")).is_some(), "{of:?}");
         }
     }

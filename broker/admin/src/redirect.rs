@@ -1,4 +1,4 @@
-//! Redirects calls about a topic to its owner, as Pulsar's tools expect.
+//! Redirects requests about a topic to the broker that owns it, as Pulsar's tools expect.
 
 use std::sync::Arc;
 
@@ -15,29 +15,32 @@ use super::error::AdminResult;
 use super::extract::Scheme;
 use super::fan_out;
 
-/// Calls that any broker answers for a partitioned topic as a whole: what follows the topic's name in the path.
-const OF_ALL: &[&str] =
+/// Path suffixes after the topic name that any broker serves for a whole partitioned topic, without a fan-out
+/// to the partitions.
+const WHOLE_TOPIC_PATHS: &[&str] =
     &["", "properties", "internal-info", "stats", "why", "timeline", "messages/page", "messages/copy"];
-/// The same behind the name of a subscription.
-const OF_SUBSCRIPTIONS: &[&str] = &["replicatedSubscriptionStatus", "why", "replayDeadLetters"];
+/// Path suffixes after a subscription name that any broker serves for a whole partitioned topic.
+const WHOLE_SUBSCRIPTION_PATHS: &[&str] = &["replicatedSubscriptionStatus", "why", "replayDeadLetters"];
 
-/// Where an answer sends its caller. Among its extensions, for `forwarding`.
+/// The target of a redirect response. It is stored in the response's extensions so that `forwarding` can
+/// follow it.
 #[derive(Clone)]
 pub(super) struct Redirect {
     pub(super) broker: Owner,
-    /// With the query.
+    /// The path at the target broker, including the query string.
     pub(super) path: String,
 }
 
 impl Redirect {
-    /// `base` is one of the broker's addresses.
+    /// Builds a 307 response that points to `path` under `base`, which is one of the broker's URLs.
     pub(super) fn at(self, base: &str) -> Response {
         let location = format!("{}{}", base.trim_end_matches('/'), self.path);
         (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)], Extension(self)).into_response()
     }
 }
 
-/// 307 to the same path at another broker. With `authoritative` that one is to claim the bundle.
+/// Builds a 307 redirect to the same path on another broker. `authoritative` instructs that broker to acquire
+/// the bundle.
 pub(super) fn redirect(broker: &Owner, uri: &Uri, authoritative: bool) -> Response {
     let path = uri.path();
     let kept = uri
@@ -50,7 +53,8 @@ pub(super) fn redirect(broker: &Owner, uri: &Uri, authoritative: bool) -> Respon
     Redirect { broker: broker.clone(), path: format!("{path}{mark}{query}") }.at(&broker.http_url)
 }
 
-/// Before any handler of a topic's path: sends the call to the topic's owner. A partitioned topic has none; its partitions have.
+/// Routes a request about a topic before its handler runs: serves it locally, redirects it to the owner or,
+/// for a partitioned topic, sends it to each partition's owner.
 pub(super) async fn to_owner(
     State(service): State<Arc<BrokerService>>,
     Scheme(scheme): Scheme,
@@ -62,45 +66,52 @@ pub(super) async fn to_owner(
         return next.run(request).await;
     }
     let Some((topic, rest)) = topic_of(scheme, request.uri().path()) else { return next.run(request).await };
-    let answer = match whose(&service, &topic, &rest, &uri).await {
-        Ok(Whose::Ours) => return next.run(request).await,
-        Ok(Whose::Other(response)) => Ok(response),
-        Ok(Whose::Partitions) => fan_out::to_partitions(&service, &topic, &rest, request).await,
+    let answer = match destination(&service, &topic, &rest, &uri).await {
+        Ok(Destination::Local) => return next.run(request).await,
+        Ok(Destination::Other(response)) => Ok(response),
+        Ok(Destination::Partitions) => fan_out::to_partitions(&service, &topic, &rest, request).await,
         Err(error) => Err(error),
     };
     answer.unwrap_or_else(IntoResponse::into_response)
 }
 
-/// Who answers a call.
-enum Whose {
-    Ours,
-    /// With the redirect to its broker.
+/// The broker that must serve a request about a topic.
+enum Destination {
+    Local,
+    /// Another broker serves the request; the value is the redirect to that broker.
     Other(Response),
-    /// Each partition's broker.
+    /// The request must be sent to the owner of each partition.
     Partitions,
 }
 
-async fn whose(service: &BrokerService, topic: &TopicName, rest: &str, uri: &Uri) -> AdminResult<Whose> {
+async fn destination(
+    service: &BrokerService,
+    topic: &TopicName,
+    rest: &str,
+    uri: &Uri,
+) -> AdminResult<Destination> {
     if service.store.namespace(topic.namespace()).await?.is_none() {
-        return Ok(Whose::Ours);
+        return Ok(Destination::Local);
     }
     if topic.partition().is_none() && service.store.partitions(topic).await?.is_some() {
-        // Creating or deleting it as a plain topic is refused by the handler.
-        let is_ours = OF_ALL.contains(&rest)
-            || rest.split('/').nth(2).is_some_and(|call| OF_SUBSCRIPTIONS.contains(&call));
-        return Ok(if is_ours { Whose::Ours } else { Whose::Partitions });
+        // The empty suffix is handled locally, where the handler rejects creating or deleting a partitioned
+        // topic as a plain one.
+        let is_ours = WHOLE_TOPIC_PATHS.contains(&rest)
+            || rest.split('/').nth(2).is_some_and(|call| WHOLE_SUBSCRIPTION_PATHS.contains(&call));
+        return Ok(if is_ours { Destination::Local } else { Destination::Partitions });
     }
     let authoritative =
         uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "authoritative=true"));
     let asked = Asked { authoritative, listener: None };
     Ok(match service.ownership.locate(topic, asked).await? {
-        Located::Serves(owner) if owner == service.advertised => Whose::Ours,
-        Located::Serves(owner) => Whose::Other(redirect(&owner, uri, false)),
-        Located::Ask { broker, authoritative } => Whose::Other(redirect(&broker, uri, authoritative)),
+        Located::Serves(owner) if owner == service.advertised => Destination::Local,
+        Located::Serves(owner) => Destination::Other(redirect(&owner, uri, false)),
+        Located::Ask { broker, authoritative } => Destination::Other(redirect(&broker, uri, authoritative)),
     })
 }
 
-/// `/{tenant}/{namespace}/{topic}[/rest]`; `None` for what is about a namespace.
+/// Parses `/{tenant}/{namespace}/{topic}[/rest]` into the topic and the rest. Returns `None` for a
+/// namespace-level path.
 fn topic_of(scheme: &str, path: &str) -> Option<(TopicName, String)> {
     let mut parts = path.strip_prefix('/')?.splitn(4, '/');
     let (tenant, namespace, topic) = (decode(parts.next()?)?, decode(parts.next()?)?, decode(parts.next()?)?);
@@ -125,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_keeps_path_and_query_and_says_who_decided() {
+    fn a_redirect_keeps_path_and_query_and_sets_authoritative() {
         let path = "/admin/v2/persistent/t/n/a%2Fb/stats";
         assert_eq!(location(path, false), format!("http://b:8080{path}"));
         let query = format!("{path}?force=true&authoritative=true");

@@ -1,7 +1,7 @@
-//! Moves dead letters back to the topics they came from, where every subscription gets them as new messages.
+//! Replays dead letters to their original topics, where every subscription receives them as new messages.
 //!
-//! A letter is durable there before it is acknowledged here. A call may be repeated after an error; a message may then be twice
-//! in its topic. Pulsar does not have this path.
+//! A dead letter is acknowledged only after its copy is durable. A request may be retried after an error,
+//! which can duplicate a message. Pulsar does not have this path.
 
 use std::sync::{Arc, Weak};
 
@@ -22,9 +22,9 @@ use super::Routes;
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Subscription, Topic};
 use super::messages::{Browser, missing, partition_of};
-use super::routes::Need::TenantAdmin;
+use super::routes::Requirement::TenantAdmin;
 use super::routes::post;
-use super::targets::{self, Call};
+use super::targets::{self, OwnerRequest};
 use crate::browse::Change;
 
 pub(super) fn routes() -> Routes {
@@ -33,23 +33,24 @@ pub(super) fn routes() -> Routes {
             "/{tenant}/{namespace}/{topic}/subscription/{subscription}/replayDeadLetters",
             post(TenantAdmin, replay),
         )
-        .wrapped(|router| router.layer(Extension(UnderWay::default())))
+        .wrapped(|router| router.layer(Extension(ActiveReplays::default())))
 }
 
-/// Subscriptions that are being replayed. A caller that has lost patience and asks again would send their letters twice.
+/// The subscriptions with a replay in progress. Without this guard, a caller that times out and retries would
+/// replay the same dead letters twice.
 #[derive(Clone, Default)]
-struct UnderWay(Arc<Mutex<Vec<Weak<Claim>>>>);
+struct ActiveReplays(Arc<Mutex<Vec<Weak<Claim>>>>);
 
 type Claim = (TopicName, String);
 
-impl UnderWay {
+impl ActiveReplays {
     fn claim(&self, topic: &TopicName, subscription: &str) -> AdminResult<Arc<Claim>> {
         let claim = Arc::new((topic.clone(), subscription.to_owned()));
         let mut all = self.0.lock();
         all.retain(|other| other.strong_count() > 0);
         if all.iter().filter_map(Weak::upgrade).any(|other| other == claim) {
             return Err(AdminError::conflict(format!(
-                "letters of {topic} are being replayed; wait until its backlog stands still"
+                "dead letters of {topic} are already being replayed; wait until its backlog stops shrinking"
             )));
         }
         all.push(Arc::downgrade(&claim));
@@ -57,30 +58,31 @@ impl UnderWay {
     }
 }
 
-/// Without `messages`: all that the subscription has not acknowledged by now.
+/// The body of a replay request. Without `messages`, the subscription's whole current backlog is replayed.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Chosen {
+struct ReplayRequest {
     messages: Option<Vec<Change>>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Replayed {
-    /// Entries, or chosen messages, that are in their topics again.
+struct ReplayResult {
+    /// Number of entries, or selected messages, that were replayed to their original topics.
     entries: u64,
-    /// Those that name no topic that the caller may produce to; they stay.
+    /// Number of entries that stay in the backlog, because they name no original topic that the caller may
+    /// produce to.
     left: u64,
 }
 
 async fn replay(
     browser: Browser,
-    Extension(under_way): Extension<UnderWay>,
+    Extension(active): Extension<ActiveReplays>,
     Topic(topic): Topic,
     Subscription(name): Subscription,
     body: Body,
-) -> AdminResult<Json<Replayed>> {
+) -> AdminResult<Json<ReplayResult>> {
     let mut work = Vec::new();
-    match body.optional_json::<Chosen>()?.unwrap_or_default().messages {
+    match body.optional_json::<ReplayRequest>()?.unwrap_or_default().messages {
         None => {
             work.extend(targets::used(&browser.service, &topic).await?.into_iter().map(|topic| (topic, None)))
         }
@@ -90,29 +92,32 @@ async fn replay(
             }
         }
     }
-    let (rest, mut all) = (format!("subscription/{}/replayDeadLetters", encode(&name)), Replayed::default());
+    let (rest, mut all) =
+        (format!("subscription/{}/replayDeadLetters", encode(&name)), ReplayResult::default());
     let mut subscribed = work.len();
     for (topic, change) in work {
-        let body = json!(Chosen { messages: change.clone().map(|change| vec![change]) });
-        let call = Call { caller: &browser.caller, topic: &topic, rest: &rest, body: Some(body) };
+        let body = json!(ReplayRequest { messages: change.clone().map(|change| vec![change]) });
+        let call = OwnerRequest { caller: &browser.caller, topic: &topic, rest: &rest, body: Some(body) };
         let is_all = change.is_none();
         let here = async {
-            let _claim = under_way.claim(&topic, &name)?;
+            let _claim = active.claim(&topic, &name)?;
             Replay::begin(&browser, &topic, &name).await?.run(change).await
         };
         let done = match call.or(&browser.service, here).await {
             Ok(done) => done,
-            // A partition has the subscription only once it has got a letter.
+            // A partition has the subscription only after it has received a dead letter.
             Err(error) if error.is_not_found() && is_all && subscribed > 1 => {
                 subscribed -= 1;
                 continue;
             }
             Err(error) if all.entries > 0 => {
-                return Err(error.with_hint(format!("{} before it were replayed", all.entries)));
+                return Err(
+                    error.with_hint(format!("{} entries were replayed before this error", all.entries))
+                );
             }
             Err(error) => return Err(error),
         };
-        all = Replayed { entries: all.entries + done.entries, left: all.left + done.left };
+        all = ReplayResult { entries: all.entries + done.entries, left: all.left + done.left };
     }
     Ok(Json(all))
 }
@@ -124,11 +129,12 @@ struct Replay<'a> {
     handle: Handle,
     history: History,
     writer: BatchWriter,
-    done: Replayed,
+    done: ReplayResult,
 }
 
 impl<'a> Replay<'a> {
-    /// 412 with consumers connected: they would get the same messages.
+    /// Prepares a replay of one topic or partition. Returns 412 if the subscription has consumers, which
+    /// would receive the same messages.
     async fn begin(browser: &'a Browser, topic: &'a TopicName, subscription: &'a str) -> AdminResult<Self> {
         let handle = targets::load(&browser.service, topic).await?;
         if handle
@@ -145,10 +151,10 @@ impl<'a> Replay<'a> {
         let history = handle.history(Some(subscription)).await?;
         let options = ProducerOptions { schema: EntrySchema::Accepted, ..ProducerOptions::default() };
         let writer = BatchWriter::new(&browser.service, options);
-        Ok(Replay { browser, topic, subscription, handle, history, writer, done: Replayed::default() })
+        Ok(Replay { browser, topic, subscription, handle, history, writer, done: ReplayResult::default() })
     }
 
-    async fn run(mut self, change: Option<Change>) -> AdminResult<Replayed> {
+    async fn run(mut self, change: Option<Change>) -> AdminResult<ReplayResult> {
         let replayed = match change {
             Some(change) => self.one(change).await,
             None => self.all().await,
@@ -161,7 +167,8 @@ impl<'a> Replay<'a> {
         let mut backlog = self.handle.backlog(self.subscription).await?;
         while let entries @ [_, ..] = &backlog.next().await?[..] {
             for entry in entries {
-                // It may have been skipped meanwhile.
+                // The acknowledgement state is reloaded, because the entry may have been skipped in the
+                // meantime.
                 self.history = self.handle.history(Some(self.subscription)).await?;
                 let letters = self
                     .letters(&entry.headers_and_payload)
@@ -180,14 +187,14 @@ impl<'a> Replay<'a> {
     async fn one(&mut self, change: Change) -> AdminResult<()> {
         let id = change.id;
         let stored = self.history.entry(id.position).await?.ok_or_else(|| missing(self.topic, id))?.bytes;
-        let no_letter = || {
-            AdminError::precondition(format!("{id} names no topic that it came from; it is no dead letter"))
-        };
+        let no_letter =
+            || AdminError::precondition(format!("{id} is not a dead letter: it names no original topic"));
         let all = self.letters(&stored).await?.ok_or_else(no_letter)?;
         let (count, letters) = (all.len() as u32, self.unacked(id.position, all, id.index));
         if letters.is_empty() {
             let reason = format!(
-                "{id} does not wait in {}: it was replayed or skipped; leave it out",
+                "{id} is not in the backlog of {}: it was already replayed or skipped; remove it from the \
+                 request",
                 self.subscription
             );
             return Err(AdminError::conflict(reason));
@@ -209,7 +216,8 @@ impl<'a> Replay<'a> {
     }
 
     fn unacked(&self, position: Position, letters: Returned, only: Option<u32>) -> Returned {
-        // A batch that cannot be opened is one letter, and goes whole unless all of it is acknowledged.
+        // A batch that cannot be unpacked counts as one dead letter, and is replayed whole unless it is fully
+        // acknowledged.
         let (is_acked, is_whole) =
             (self.history.acknowledged(position), letters.len() == 1 && !self.history.is_acked(position));
         let is_wanted = |index| (is_whole || !is_acked(index)) && only.is_none_or(|only| only == index);
@@ -219,7 +227,8 @@ impl<'a> Replay<'a> {
     async fn send(&mut self, letters: Option<Returned>, acked: Acked) -> AdminResult<()> {
         let Browser { service, caller, .. } = self.browser;
         let mut is_allowed = true;
-        // Any producer can write a message that names any topic.
+        // The caller's permission must be checked, because any producer can forge a dead letter that names
+        // any topic.
         for (topic, _) in letters.iter().flatten() {
             match service.access.check(caller, &Permission::Produce(Scope::Topic(topic.clone()))).await {
                 Err(Denied::Forbidden { .. }) => is_allowed = false,
@@ -243,7 +252,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// A bit for each other message of a batch.
+/// Returns an ack set in which every message of a batch except `index` is marked as unacknowledged.
 fn all_but(index: u32, count: u32) -> Vec<u64> {
     let mut set = vec![0; count.div_ceil(64) as usize];
     (0..count)
@@ -258,10 +267,10 @@ mod tests {
 
     #[test]
     fn a_second_replay_of_a_subscription_is_refused_until_the_first_has_ended() {
-        let (under_way, topic) = (UnderWay::default(), "t".parse().unwrap());
-        let first = under_way.claim(&topic, "a");
-        assert!(under_way.claim(&topic, "a").is_err() && under_way.claim(&topic, "b").is_ok());
+        let (active, topic) = (ActiveReplays::default(), "t".parse().unwrap());
+        let first = active.claim(&topic, "a");
+        assert!(active.claim(&topic, "a").is_err() && active.claim(&topic, "b").is_ok());
         drop(first);
-        assert!(under_way.claim(&topic, "a").is_ok());
+        assert!(active.claim(&topic, "a").is_ok());
     }
 }

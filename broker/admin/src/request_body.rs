@@ -1,4 +1,5 @@
-//! Charges the body of a large request to its payer while the handler reads it, and until the handler is done.
+//! Accounts for the memory of large request bodies. A body is charged to its payer from the time it is read
+//! until the handler finishes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,16 +20,18 @@ use super::error::AdminError;
 struct BodyMemory {
     memory: RequestMemory,
     payer: Payer,
-    /// No handler keeps more than this. A longer body is read only to be discarded.
+    /// Maximum number of bytes charged for one body. No handler keeps more; a longer body is read only to be
+    /// discarded.
     kept_bytes_max: usize,
-    /// Set when more than [`UNCHARGED_BYTES`] have arrived.
+    /// The memory charge, created once more than [`UNCHARGED_BYTES`] have arrived.
     charge: OnceLock<Charge>,
     evicted: Signal,
-    /// True if a read by the handler has failed because of an eviction.
+    /// Whether a read by the handler failed because the body was evicted.
     is_interrupted: AtomicBool,
 }
 
-/// Runs the handler. The response is 503 if the body had to be dropped.
+/// Runs the handler while charging the request body to `payer`. Responds with 503 if the body was evicted
+/// under memory pressure.
 pub(super) async fn run_charged(
     service: &BrokerService,
     payer: Payer,

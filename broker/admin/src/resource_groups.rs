@@ -1,4 +1,5 @@
-//! `/resourcegroups`: rates that the topics of several namespaces share, and which namespaces do.
+//! Serves `/resourcegroups`, which manages rate limits that several namespaces share, and the namespaces'
+//! membership.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +15,12 @@ use serde_json::Value;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Last, Namespace};
-use super::policies::{change, or_nothing, property_of};
-use super::routes::Need::{Superuser, TenantAdmin};
+use super::policies::{change, or_no_content, property_of};
+use super::routes::Requirement::{Superuser, TenantAdmin};
 use super::routes::{get, post};
 use super::{Routes, Service};
 
-/// Pulsar's record. −1 is no limit.
+/// A resource group in Pulsar's JSON format. A rate of −1 means no limit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ResourceGroup {
@@ -40,12 +41,12 @@ pub(super) fn routes() -> Routes {
         )
         .route(
             "/namespaces/{tenant}/{namespace}/resourcegroup",
-            get(TenantAdmin, of_namespace).delete(Superuser, leave),
+            get(TenantAdmin, read_membership).delete(Superuser, leave),
         )
         .route("/namespaces/{tenant}/{namespace}/resourcegroup/{group}", post(Superuser, join))
 }
 
-fn called(name: &str) -> String {
+fn description(name: &str) -> String {
     format!("resource group {name}")
 }
 
@@ -55,14 +56,15 @@ async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {
 
 async fn find(service: &BrokerService, name: &str) -> AdminResult<ResourceGroup> {
     let found = service.store.setting(&layout::resource_group(name)).await?;
-    found.ok_or_else(|| AdminError::not_found(called(name)))
+    found.ok_or_else(|| AdminError::not_found(description(name)))
 }
 
 async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<ResourceGroup>> {
     Ok(Json(find(&service, &name).await?))
 }
 
-/// Refuses the limits of a tenant or a cluster that does not exist: they would look set, and limit nothing.
+/// Returns 404 for the limits of a tenant or cluster that does not exist, because they would appear to be set
+/// but limit nothing.
 async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
     let (kind, name, known) = match group.split_once(':') {
         Some((kind @ "tenant", name)) => (kind, name, service.store.tenants().await?),
@@ -77,7 +79,8 @@ async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
     Err(AdminError::not_found(format!("{kind} {name}")).with_hint(hint))
 }
 
-/// What the body does not name stays as it is, or is no limit.
+/// Creates or updates a resource group. A rate that the body omits keeps its stored value, or is unlimited in
+/// a new group.
 async fn write(service: Service, InPath(name): InPath<String>, body: Body) -> AdminResult<NoContent> {
     check_part(&name, "resource group")?;
     check_owner(&service, &name).await?;
@@ -91,7 +94,7 @@ async fn write(service: Service, InPath(name): InPath<String>, body: Body) -> Ad
         group.others.extend(wanted.others.clone());
         Ok(())
     };
-    service.store.change_setting(&layout::resource_group(&name), &called(&name), change).await?;
+    service.store.change_setting(&layout::resource_group(&name), &description(&name), change).await?;
     Ok(NoContent)
 }
 
@@ -100,8 +103,8 @@ async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<N
     Ok(NoContent)
 }
 
-async fn of_namespace(service: Service, Namespace(name): Namespace) -> AdminResult<Response> {
-    Ok(or_nothing(property_of(&service, &name, RESOURCE_GROUP).await?))
+async fn read_membership(service: Service, Namespace(name): Namespace) -> AdminResult<Response> {
+    Ok(or_no_content(property_of(&service, &name, RESOURCE_GROUP).await?))
 }
 
 async fn join(

@@ -1,5 +1,5 @@
-//! `/resource-quotas`: the load that operators expect of bundles. It counts when a bundle is assigned to a broker,
-//! before its load is known.
+//! Serves `/resource-quotas`, the load that operators expect of each bundle. The load balancer uses it to
+//! assign a bundle whose real load is not known yet.
 
 use axum::Json;
 use axum::response::NoContent;
@@ -12,7 +12,7 @@ use magnetar_common::topic_name::NamespaceName;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Namespace};
-use super::routes::Need::Superuser;
+use super::routes::Requirement::Superuser;
 use super::routes::get;
 use super::{Routes, Service, targets};
 
@@ -32,19 +32,19 @@ async fn stored(service: &BrokerService, key: &str) -> AdminResult<Option<Resour
 async fn set(service: &BrokerService, key: &str, body: &Body) -> AdminResult<NoContent> {
     let wanted: ResourceQuota = body.json()?;
     if !wanted.is_valid() {
-        return Err(AdminError::precondition("a load has no negative parts"));
+        return Err(AdminError::precondition("the values of a resource quota must not be negative"));
     }
     let change = |quota: &mut ResourceQuota| {
         *quota = wanted.clone();
         Ok(())
     };
-    service.store.change_setting(key, "the expected load of a bundle", change).await?;
+    service.store.change_setting(key, "the resource quota", change).await?;
     Ok(NoContent)
 }
 
-/// The key of a bundle that exists.
+/// Returns the metadata key of a bundle's resource quota, or 412 if the namespace has no such bundle.
 async fn key(service: &BrokerService, name: &NamespaceName, bundle: &str) -> AdminResult<String> {
-    let unknown = || AdminError::precondition(format!("{bundle} is no bundle of namespace {name}"));
+    let unknown = || AdminError::precondition(format!("{bundle} is not a bundle of namespace {name}"));
     let range: BundleRange = bundle.parse().map_err(|_| unknown())?;
     match targets::bundles(service, name).await?.has(range) {
         true => Ok(layout::resource_quota(Some((name, range)))),
@@ -80,14 +80,14 @@ async fn write(
     set(&service, &key(&service, &name, &bundle).await?, &body).await
 }
 
-/// One that was not set is as good as removed.
+/// Removes a bundle's resource quota. Succeeds even if none was set.
 async fn remove(
     service: Service,
     Namespace(name): Namespace,
     Last(bundle): Last<String>,
 ) -> AdminResult<NoContent> {
     let key = key(&service, &name, &bundle).await?;
-    match service.store.delete_setting(&key, "the expected load of a bundle").await {
+    match service.store.delete_setting(&key, "the resource quota").await {
         Ok(()) | Err(StoreError::NotFound(_)) => Ok(NoContent),
         Err(error) => Err(error.into()),
     }

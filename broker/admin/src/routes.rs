@@ -1,4 +1,5 @@
-//! Routes that say who may call them. A handler is routed together with its [`Need`], or it does not compile.
+//! Builds routers in which every route declares its required permission. A handler cannot be added without a
+//! [`Requirement`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,54 +12,55 @@ use magnetar_broker_core::service::BrokerService;
 
 type State = Arc<BrokerService>;
 
-/// What a caller must be, or be allowed, on the tenant, namespace, topic and subscription that the path names.
+/// The permission that a route requires on the tenant, namespace, topic or subscription named in its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// Nothing: for probes.
+pub(super) enum Requirement {
+    /// No authentication is required. Health probes use this.
     Public,
-    /// Any role.
+    /// Any authenticated role is allowed.
     Login,
     Metrics,
     Lookup,
-    /// The same on the whole namespace, whatever follows it in the path.
+    /// Lookup permission on the whole namespace, regardless of what follows the namespace in the path.
     List,
     Produce,
-    /// The same, for messages: not a change to audit.
+    /// Produce permission, for publishing messages. Unlike `Produce`, the request is not written to the audit
+    /// log.
     Publish,
     Consume,
-    /// With every subscription.
+    /// Consume permission for all subscriptions.
     ConsumeAll,
     TenantAdmin,
     Superuser,
-    /// The same, for the routine among brokers: not a change to audit.
+    /// Superuser permission, for routine broker-to-broker requests. These are not written to the audit log.
     Broker,
 }
 
-/// By the path as it is routed.
-pub(super) type Needs = HashMap<String, Vec<(Method, Need)>>;
+/// The required permission of each HTTP method, by route pattern.
+pub(super) type Requirements = HashMap<String, Vec<(Method, Requirement)>>;
 
 #[derive(Default)]
 pub(super) struct Routes {
     router: Router<State>,
-    needs: Needs,
+    requirements: Requirements,
 }
 
-/// The handlers of one path.
+/// The handlers of one path, with the permission that each requires.
 #[derive(Default)]
 pub(super) struct Methods {
     router: MethodRouter<State>,
-    needs: Vec<(Method, Need)>,
+    requirements: Vec<(Method, Requirement)>,
 }
 
 macro_rules! methods {
     ($($name:ident $method:ident),*) => {$(
-        pub(super) fn $name<T: 'static>(need: Need, handler: impl Handler<T, State>) -> Methods {
-            Methods::default().$name(need, handler)
+        pub(super) fn $name<T: 'static>(requirement: Requirement, handler: impl Handler<T, State>) -> Methods {
+            Methods::default().$name(requirement, handler)
         }
 
         impl Methods {
-            pub(super) fn $name<T: 'static>(mut self, need: Need, handler: impl Handler<T, State>) -> Self {
-                self.needs.push((Method::$method, need));
+            pub(super) fn $name<T: 'static>(mut self, requirement: Requirement, handler: impl Handler<T, State>) -> Self {
+                self.requirements.push((Method::$method, requirement));
                 Self { router: self.router.$name(handler), ..self }
             }
         }
@@ -73,34 +75,35 @@ impl Routes {
     }
 
     pub(super) fn route(mut self, path: &str, methods: Methods) -> Self {
-        self.needs.entry(path.to_owned()).or_default().extend(methods.needs);
+        self.requirements.entry(path.to_owned()).or_default().extend(methods.requirements);
         self.wrapped(|router| router.route(path, methods.router))
     }
 
     pub(super) fn merge(mut self, other: Routes) -> Self {
-        self.add_needs("", other.needs);
+        self.add_requirements("", other.requirements);
         self.wrapped(|router| router.merge(other.router))
     }
 
     pub(super) fn nest(mut self, prefix: &str, other: Routes) -> Self {
-        self.add_needs(prefix, other.needs);
+        self.add_requirements(prefix, other.requirements);
         self.wrapped(|router| router.nest(prefix, other.router))
     }
 
-    /// For layers. A route that is added this way has no need, and is refused to all but superusers.
+    /// Applies `wrap` to the inner router, typically to add a layer. A route added this way has no declared
+    /// permission, so only superusers may call it.
     pub(super) fn wrapped(self, wrap: impl FnOnce(Router<State>) -> Router<State>) -> Self {
         Self { router: wrap(self.router), ..self }
     }
 
-    pub(super) fn into_parts(self) -> (Router<State>, Needs) {
-        (self.router, self.needs)
+    pub(super) fn into_parts(self) -> (Router<State>, Requirements) {
+        (self.router, self.requirements)
     }
 
-    fn add_needs(&mut self, prefix: &str, needs: Needs) {
-        for (path, needs) in needs {
+    fn add_requirements(&mut self, prefix: &str, requirements: Requirements) {
+        for (path, requirements) in requirements {
             let path =
                 if path == "/" && !prefix.is_empty() { prefix.to_owned() } else { format!("{prefix}{path}") };
-            self.needs.entry(path).or_default().extend(needs);
+            self.requirements.entry(path).or_default().extend(requirements);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `/scalable`: scalable topics, as Pulsar 5's tools call them. Any broker answers, and asks the controller where it must.
+//! Serves `/scalable`, the API for scalable topics that Pulsar 5's tools use. Any broker accepts these
+//! requests and forwards them to the topic's controller when necessary.
 
 use std::sync::Arc;
 
@@ -16,19 +17,19 @@ use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Last, Namespace, Params, Subscription, Topic};
-use super::routes::Need::{Broker, Consume, List, Lookup, TenantAdmin};
+use super::routes::Requirement::{Broker, Consume, List, Lookup, TenantAdmin};
 use super::routes::{get, post, put};
 use super::{Routes, Service, scalable_stats, targets};
 
 pub(super) fn routes() -> Routes {
-    let of_topic = Routes::new()
+    let topic_routes = Routes::new()
         .route("/", get(Lookup, read).put(TenantAdmin, create).delete(TenantAdmin, remove))
         .route("/migrate", post(TenantAdmin, migrate))
         .route("/split/{segment}", post(TenantAdmin, split))
         .route("/merge/{segment}/{other}", post(TenantAdmin, merge))
         .route("/rebucket/{segment}", post(TenantAdmin, rebucket))
-        .route("/stats", get(Lookup, scalable_stats::of_topic))
-        .route("/segments/{segment}/stats", get(Lookup, scalable_stats::of_segment))
+        .route("/stats", get(Lookup, scalable_stats::topic_stats))
+        .route("/segments/{segment}/stats", get(Lookup, scalable_stats::segment_stats))
         .route("/subscriptions", get(Consume, subscriptions))
         .route("/subscriptions/{subscription}", put(Consume, subscribe).delete(Consume, unsubscribe))
         .route("/subscriptions/{subscription}/seek", post(Consume, seek))
@@ -37,34 +38,43 @@ pub(super) fn routes() -> Routes {
         .route("/orders", post(Broker, carry_out))
         .route("/requests", post(Broker, serve))
         .route("/{tenant}/{namespace}", get(List, list))
-        .nest("/{tenant}/{namespace}/{topic}", of_topic)
+        .nest("/{tenant}/{namespace}/{topic}", topic_routes)
 }
 
-/// The topic's record, or 404.
+/// Returns a scalable topic's record, or 404.
 pub(super) async fn record(service: &BrokerService, topic: &TopicName) -> AdminResult<Record> {
     let found = service.store.scalable_in_use(topic).await?;
     found.ok_or_else(|| AdminError::not_found(format!("scalable topic {topic}")))
 }
 
-async fn ask(service: &Arc<BrokerService>, topic: &TopicName, request: Request) -> AdminResult<NoContent> {
-    // Else a bundle would be claimed for it.
+async fn send_to_controller(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    request: Request,
+) -> AdminResult<NoContent> {
+    // The namespace is checked first; otherwise a bundle would be acquired for a namespace that does not
+    // exist.
     targets::policies(service, topic.namespace()).await?;
     controller::request(service, topic, request).await?;
     Ok(NoContent)
 }
 
 fn number<T: std::str::FromStr>(params: &Params, name: &str) -> AdminResult<Option<T>> {
-    let wrong =
-        |text| AdminError::precondition(format!("{text:?} is no {name}; write a whole number in its range"));
+    let wrong = |text| {
+        AdminError::precondition(format!(
+            "invalid {name} {text:?}; expected a whole number in the allowed range"
+        ))
+    };
     params.get(name).map(|text| text.parse().map_err(|_| wrong(text))).transpose()
 }
 
 fn required<T: std::str::FromStr>(params: &Params, name: &str) -> AdminResult<T> {
-    number(params, name)?
-        .ok_or_else(|| AdminError::precondition(format!("name it in the query: …?{name}=NUMBER")))
+    number(params, name)?.ok_or_else(|| {
+        AdminError::precondition(format!("the query parameter {name} is required, as in ?{name}=NUMBER"))
+    })
 }
 
-/// Each `property=KEY=VALUE` in the query narrows the list.
+/// Lists a namespace's scalable topics. Each `property=KEY=VALUE` in the query narrows the list.
 async fn list(
     service: Service,
     Namespace(name): Namespace,
@@ -72,7 +82,7 @@ async fn list(
 ) -> AdminResult<Json<Vec<String>>> {
     targets::policies(&service, &name).await?;
     let pair = |(_, text): &(String, String)| {
-        let wrong = || AdminError::precondition(format!("{text:?} is no property; write KEY=VALUE"));
+        let wrong = || AdminError::precondition(format!("{text:?} is not a property; expected KEY=VALUE"));
         text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or_else(wrong)
     };
     let wanted: Vec<_> =
@@ -81,7 +91,7 @@ async fn list(
     Ok(Json(topics.iter().map(ToString::to_string).collect()))
 }
 
-/// In the form of Pulsar's record.
+/// Returns a scalable topic's metadata in Pulsar's JSON format.
 async fn read(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let Record { layout, properties, .. } = record(&service, &topic).await?;
     let mut children = layout.children();
@@ -108,7 +118,7 @@ async fn read(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>>
     })))
 }
 
-/// The body may carry the topic's properties.
+/// Creates a scalable topic. The body may contain the topic's properties.
 async fn create(service: Service, Topic(topic): Topic, params: Params, body: Body) -> AdminResult<NoContent> {
     let segments = number(&params, "numInitialSegments")?.unwrap_or(1);
     controller::create(&service, &topic, segments, body.optional_json()?.unwrap_or_default()).await?;
@@ -116,15 +126,15 @@ async fn create(service: Service, Topic(topic): Topic, params: Params, body: Bod
 }
 
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Delete { force: params.flag("force") }).await
+    send_to_controller(&service, &topic, Request::Delete { force: params.flag("force") }).await
 }
 
 async fn migrate(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Migrate { force: params.flag("force") }).await
+    send_to_controller(&service, &topic, Request::Migrate { force: params.flag("force") }).await
 }
 
 async fn split(service: Service, Topic(topic): Topic, Last(segment): Last<u64>) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Change(Step::Split(segment))).await
+    send_to_controller(&service, &topic, Request::Change(Step::Split(segment))).await
 }
 
 #[derive(Deserialize)]
@@ -134,7 +144,7 @@ struct Pair {
 }
 
 async fn merge(service: Service, Topic(topic): Topic, InPath(pair): InPath<Pair>) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Change(Step::Merge(pair.segment, pair.other))).await
+    send_to_controller(&service, &topic, Request::Change(Step::Merge(pair.segment, pair.other))).await
 }
 
 async fn rebucket(
@@ -143,21 +153,31 @@ async fn rebucket(
     Last(segment): Last<u64>,
     params: Params,
 ) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Change(Step::Rebucket(segment, required(&params, "bucketCount")?))).await
+    send_to_controller(
+        &service,
+        &topic,
+        Request::Change(Step::Rebucket(segment, required(&params, "bucketCount")?)),
+    )
+    .await
 }
 
 async fn subscriptions(service: Service, Topic(topic): Topic) -> AdminResult<Json<Vec<String>>> {
     Ok(Json(record(&service, &topic).await?.subscriptions.into_keys().collect()))
 }
 
-/// It begins with all that is stored, as Pulsar's does. Its type is that of the consumers that come.
+/// Creates a subscription at the earliest stored message, as Pulsar does. The consumers that later connect
+/// determine its type.
 async fn subscribe(
     service: Service,
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Subscribe { name, start: Start::Earliest, properties: Properties::new() })
-        .await
+    send_to_controller(
+        &service,
+        &topic,
+        Request::Subscribe { name, start: Start::Earliest, properties: Properties::new() },
+    )
+    .await
 }
 
 async fn unsubscribe(
@@ -166,7 +186,7 @@ async fn unsubscribe(
     Subscription(name): Subscription,
     params: Params,
 ) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Unsubscribe { name, force: params.flag("force") }).await
+    send_to_controller(&service, &topic, Request::Unsubscribe { name, force: params.flag("force") }).await
 }
 
 async fn seek(
@@ -175,7 +195,8 @@ async fn seek(
     Subscription(name): Subscription,
     params: Params,
 ) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::Seek { name, unix_ms: required(&params, "timestamp")? }).await
+    send_to_controller(&service, &topic, Request::Seek { name, unix_ms: required(&params, "timestamp")? })
+        .await
 }
 
 async fn skip_all(
@@ -183,16 +204,16 @@ async fn skip_all(
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> AdminResult<NoContent> {
-    ask(&service, &topic, Request::SkipAll { name: Some(name) }).await
+    send_to_controller(&service, &topic, Request::SkipAll { name: Some(name) }).await
 }
 
-/// From a controller, for a segment that is served here.
+/// Executes a controller's command on a segment that this broker serves.
 async fn carry_out(service: Service, body: Body) -> AdminResult<Json<Value>> {
     let (segment, order): (String, Order) = body.json()?;
     Ok(Json(controller::carry_out(&service, &segment.parse()?, &order).await?))
 }
 
-/// From another broker, for a topic that is controlled here.
+/// Handles another broker's request for a topic whose controller runs on this broker.
 async fn serve(service: Service, body: Body) -> AdminResult<Json<()>> {
     let (topic, request): (String, Request) = body.json()?;
     Ok(Json(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?))

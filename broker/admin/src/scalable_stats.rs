@@ -1,4 +1,4 @@
-//! The statistics of a scalable topic, under the names of Pulsar 5: those of its segments, added up.
+//! Computes a scalable topic's statistics by summing those of its segments, under Pulsar 5's field names.
 
 use axum::Json;
 use magnetar_broker_core::controller::{Order, order, order_all};
@@ -13,7 +13,7 @@ use super::error::{AdminError, AdminResult};
 use super::extract::{InPath, Topic};
 use super::scalable::record;
 
-/// A field of the whole, and the field of a segment that it is the sum of.
+/// Pairs of an output field and the segment stats field that is summed into it.
 type Sums = [(&'static str, &'static str)];
 
 const RATES: &Sums = &[
@@ -23,28 +23,28 @@ const RATES: &Sums = &[
     ("byteRateOut", "msgThroughputOut"),
 ];
 const SIZES: &Sums = &[("storageSize", "storageSize"), ("backlogSize", "backlogSize")];
-const OF_SUBSCRIPTION: &Sums = &[
+const SUBSCRIPTION_SUMS: &Sums = &[
     ("msgBacklog", "msgBacklog"),
     ("backlogSize", "backlogSize"),
     ("unackedMessages", "unackedMessages"),
     ("msgRateOut", "msgRateOut"),
     ("byteRateOut", "msgThroughputOut"),
 ];
-const OF_WHOLE_SUBSCRIPTION: &Sums =
+const SUBSCRIPTION_TOTAL_SUMS: &Sums =
     &[("msgRateRedeliver", "msgRateRedeliver"), ("messageAckRate", "messageAckRate")];
-const OF_CONSUMER: &Sums = &[
+const CONSUMER_SUMS: &Sums = &[
     ("msgRateOut", "msgRateOut"),
     ("byteRateOut", "msgThroughputOut"),
     ("unackedMessages", "unackedMessages"),
     ("availablePermits", "availablePermits"),
 ];
-const OF_CLIENT: [&str; 3] = ["address", "connectedSince", "clientVersion"];
+const CLIENT_FIELDS: [&str; 3] = ["address", "connectedSince", "clientVersion"];
 
 pub(super) fn state(segment: &Segment) -> &'static str {
     if segment.is_active() { "ACTIVE" } else { "SEALED" }
 }
 
-pub(super) async fn of_topic(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
+pub(super) async fn topic_stats(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let layout = record(&service, &topic).await?.layout;
     let names = layout.names(&topic);
     let parts: Vec<Value> = order_all(&service, names.clone(), &Order::Stats).await?;
@@ -75,18 +75,18 @@ pub(super) async fn of_topic(service: Service, Topic(topic): Topic) -> AdminResu
             add(producer, publisher, &RATES[..2]);
         }
         let subscriptions = stats["subscriptions"].as_object().into_iter().flatten();
-        for (name, of_segment) in subscriptions.filter(|(name, _)| !is_internal_cursor(name)) {
-            add_subscription(&mut whole["subscriptions"][name], of_segment, segment);
+        for (name, segment_stats) in subscriptions.filter(|(name, _)| !is_internal_cursor(name)) {
+            add_subscription(&mut whole["subscriptions"][name], segment_stats, segment);
         }
     }
     Ok(Json(whole))
 }
 
 fn add_subscription(whole: &mut Value, stats: &Value, segment: &Segment) {
-    add(whole, stats, OF_SUBSCRIPTION);
-    add(whole, stats, OF_WHOLE_SUBSCRIPTION);
+    add(whole, stats, SUBSCRIPTION_SUMS);
+    add(whole, stats, SUBSCRIPTION_TOTAL_SUMS);
     let consumers = stats["consumers"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut part = sums(stats, OF_SUBSCRIPTION);
+    let mut part = sums(stats, SUBSCRIPTION_SUMS);
     part["consumerCount"] = consumers.len().into();
     whole["segments"][segment.id.to_string()] = part;
     if whole["type"] != "QUEUE" {
@@ -95,22 +95,23 @@ fn add_subscription(whole: &mut Value, stats: &Value, segment: &Segment) {
     if whole["consumers"].is_null() {
         whole["consumers"] = json!([]);
     }
-    for of_segment in consumers {
-        let consumer = client(&mut whole["consumers"], "consumerName", of_segment, segment);
-        add(consumer, of_segment, OF_CONSUMER);
+    for segment_stats in consumers {
+        let consumer = client(&mut whole["consumers"], "consumerName", segment_stats, segment);
+        add(consumer, segment_stats, CONSUMER_SUMS);
         consumer["connected"] = true.into();
         let ids = consumer["segmentIds"].as_array().into_iter().flatten().cloned();
         consumer["segmentIds"] = ids.chain([segment.id.into()]).collect();
     }
 }
 
-/// Its place in a list. The client calls a producer or consumer `NAME-seg-ID` on each segment.
+/// Returns a client's entry in `list`, adding it if needed. The client library names a producer or consumer
+/// `NAME-seg-ID` on each segment, so that suffix is removed.
 fn client<'a>(list: &'a mut Value, name_field: &str, stats: &Value, segment: &Segment) -> &'a mut Value {
     let name = stats[name_field].as_str().unwrap_or_default();
     let name = name.strip_suffix(&format!("-seg-{}", segment.id)).unwrap_or(name);
-    let list = list.as_array_mut().expect("made an array by the caller");
+    let list = list.as_array_mut().expect("the caller initializes the list as an array");
     let at = list.iter().position(|known| known[name_field] == name).unwrap_or_else(|| {
-        let fields = OF_CLIENT.map(|field| (field.to_owned(), stats[field].clone()));
+        let fields = CLIENT_FIELDS.map(|field| (field.to_owned(), stats[field].clone()));
         list.push(Map::from_iter(fields.into_iter().chain([(name_field.to_owned(), name.into())])).into());
         list.len() - 1
     });
@@ -123,7 +124,7 @@ fn sums(stats: &Value, fields: &Sums) -> Value {
     sums
 }
 
-/// Whole numbers stay whole. What is missing counts as 0.
+/// Adds the given fields of `part` to `whole`. Integers stay integers, and a missing field counts as 0.
 fn add(whole: &mut Value, part: &Value, fields: &Sums) {
     for (to, from) in fields {
         let (sum, more) = (&whole[to], &part[from]);
@@ -139,8 +140,8 @@ pub(super) struct SegmentPath {
     segment: u64,
 }
 
-/// Those of any topic, with the names that Pulsar has for them here.
-pub(super) async fn of_segment(
+/// Returns one segment's statistics: regular topic stats plus the field names that Pulsar uses for segments.
+pub(super) async fn segment_stats(
     service: Service,
     Topic(topic): Topic,
     InPath(SegmentPath { segment }): InPath<SegmentPath>,

@@ -1,4 +1,4 @@
-//! `/schemas`: the versions of a topic's schema.
+//! Serves `/schemas`, which manages the versions of a topic's schema.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Params, Topic};
-use super::routes::Need::{Lookup, Produce, TenantAdmin};
+use super::routes::Requirement::{Lookup, Produce, TenantAdmin};
 use super::routes::{get, post};
 use super::{Routes, Service, targets};
 
-/// As REST spells the types, in the order of their numbers in the protocol.
+/// The REST API's names of the schema types, indexed by their numbers in the binary protocol.
 const TYPES: [&str; 23] = [
     "NONE",
     "STRING",
@@ -59,9 +59,10 @@ pub(super) fn routes() -> Routes {
         .route("/schemas/{tenant}/{namespace}/{topic}/compatibility", post(TenantAdmin, compatibility))
 }
 
-/// A schema as tools send it. The text of a KEY_VALUE schema is a JSON object of both.
+/// A schema in a request body. For a KEY_VALUE schema, `schema` is a JSON object with both the key and the
+/// value schema.
 #[derive(Deserialize)]
-pub(super) struct Posted {
+pub(super) struct SchemaBody {
     r#type: String,
     #[serde(default)]
     schema: String,
@@ -69,9 +70,9 @@ pub(super) struct Posted {
     properties: Option<BTreeMap<String, String>>,
 }
 
-impl Posted {
-    /// No schema at all: Java's name for it.
-    pub(super) fn is_of_bytes(&self) -> bool {
+impl SchemaBody {
+    /// Returns whether the type is BYTES or NONE, which are the Java client's names for having no schema.
+    pub(super) fn is_schemaless(&self) -> bool {
         ["BYTES", "NONE"].contains(&self.r#type.as_str())
     }
 
@@ -79,7 +80,7 @@ impl Posted {
         let number = TYPES.iter().position(|name| *name == self.r#type);
         let kind = number
             .and_then(|number| api::schema::Type::try_from(i32::try_from(number).ok()?).ok())
-            .ok_or_else(|| AdminError::precondition(format!("{} is no schema type", self.r#type)))?;
+            .ok_or_else(|| AdminError::precondition(format!("{} is not a schema type", self.r#type)))?;
         let data = match kind {
             api::schema::Type::KeyValue => key_value_data(&self.schema)?,
             _ => Bytes::from(self.schema),
@@ -94,10 +95,12 @@ impl Posted {
     }
 }
 
-/// Each part's length before it, 4 bytes big-endian: how the protocol carries a KEY_VALUE schema.
+/// Encodes a KEY_VALUE schema as the binary protocol does: key and value, each preceded by its length as 4
+/// big-endian bytes.
 fn key_value_data(text: &str) -> AdminResult<Bytes> {
-    let pair: Value = serde_json::from_str(text)
-        .map_err(|error| AdminError::precondition(format!("a KEY_VALUE schema is JSON: {error}")))?;
+    let pair: Value = serde_json::from_str(text).map_err(|error| {
+        AdminError::precondition(format!("a KEY_VALUE schema must be valid JSON: {error}"))
+    })?;
     let mut data = Vec::new();
     for name in ["key", "value"] {
         let part = match &pair[name] {
@@ -113,7 +116,8 @@ fn key_value_data(text: &str) -> AdminResult<Bytes> {
     Ok(data.into())
 }
 
-/// The reverse of [`key_value_data`]; `None` for bytes that are no pair.
+/// Decodes the output of [`key_value_data`] into JSON text. Returns `None` if the bytes are not a key and
+/// value pair.
 fn key_value_text(data: &[u8]) -> Option<String> {
     let (key, rest) = take_part(data)?;
     let (value, _) = take_part(rest)?;
@@ -146,7 +150,7 @@ fn to_json(version: u64, record: SchemaRecord) -> Value {
 
 fn no_schema(topic: &TopicName) -> AdminError {
     AdminError::not_found(format!("a schema of topic {topic}"))
-        .with_hint("a producer with a schema adds it, or `schemas upload`")
+        .with_hint("connect a producer with a schema, or use `schemas upload`")
 }
 
 async fn latest(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
@@ -169,7 +173,7 @@ async fn all(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> 
     Ok(Json(json!({ "getSchemaResponses": list })))
 }
 
-/// The versions without their schemas.
+/// Lists a topic's schema version numbers without the schemas themselves.
 async fn metadata(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
     let versions = service.schemas.all(&topic).await?;
     let index: Vec<_> = versions.iter().map(|(version, _)| json!({ "version": version })).collect();
@@ -179,13 +183,13 @@ async fn metadata(service: Service, Topic(topic): Topic) -> AdminResult<Json<Val
 
 async fn add(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
     targets::policies(&service, topic.namespace()).await?;
-    let schema = body.json::<Posted>()?.into_schema(&topic)?;
+    let schema = body.json::<SchemaBody>()?.into_schema(&topic)?;
     let version = service.schemas.add(&topic, &schema, rule(&service, &topic).await?.strategy).await?;
     Ok(Json(json!({ "version": version })))
 }
 
-/// Answers the version that the deletion took. `force` deletes those before it too, and what was stored with them cannot be
-/// read by its schema any more.
+/// Deletes a topic's schema and returns the version number that the deletion consumed. `force` also erases
+/// all earlier versions, so stored messages can no longer be decoded with them.
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
     let force = params.flag("force");
     let exists = if force {
@@ -201,20 +205,21 @@ async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminR
 }
 
 async fn version_of(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
-    let wanted = body.json::<Posted>()?.into_schema(&topic)?;
+    let wanted = body.json::<SchemaBody>()?.into_schema(&topic)?;
     let found = service.schemas.find(&topic, &wanted).await?;
     let version = found.ok_or_else(|| no_schema(&topic))?;
     Ok(Json(json!({ "version": version })))
 }
 
-/// As stored now, whatever the broker remembers.
+/// Reads a topic's schema rule directly from the metadata store, bypassing the broker's policy cache.
 pub(super) async fn rule(service: &BrokerService, topic: &TopicName) -> AdminResult<Rule> {
     Ok(PolicyCache::new(service.store.clone()).schema_rule(topic).await?)
 }
 
-/// Answers as if the schema were added. Tools look at the status alone.
+/// Checks whether a schema could be added to a topic, without adding it. An incompatible schema produces an
+/// error status, because tools check only the status.
 async fn compatibility(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
-    let schema = body.json::<Posted>()?.into_schema(&topic)?;
+    let schema = body.json::<SchemaBody>()?.into_schema(&topic)?;
     let strategy = rule(&service, &topic).await?.strategy;
     service.schemas.check(&topic, &schema, strategy).await?;
     Ok(Json(json!({

@@ -1,6 +1,7 @@
-//! Adds to a 404 which name in the path is wrong, and similar ones: only those that the caller may list.
+//! Adds "did you mean" hints to 404 responses. A hint includes only names that the caller is allowed to list.
 //!
-//! That costs a listing, so it is done for callers who ask for it: programs use 404s to test whether something exists.
+//! A hint costs a listing, so callers must opt in; programs routinely use 404s to test whether something
+//! exists.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use super::error::AdminError;
 use super::extract::{Namespace, Subscription, Tenant, Topic};
 
-/// The header by which the command line and the console ask.
+/// The request header with which the command line and the console opt in to hints.
 pub const HINTS: &str = "x-magnetar-hints";
 
 pub(super) async fn suggest(
@@ -37,7 +38,8 @@ pub(super) async fn suggest(
     hint(&service, &mut head).await.map_or(response, |hint| error.with_hint(hint).into_response())
 }
 
-/// From the tenant down to the subscription: for the first that is missing.
+/// Returns a hint for the first missing resource in the path, checking from the tenant down to the
+/// subscription.
 async fn hint(service: &BrokerService, head: &mut Parts) -> Option<String> {
     let (caller, store) = (&head.extensions.get::<Caller>()?.clone(), &service.store);
     let may = |permission| async move { service.access.check(caller, &permission).await.ok() };
@@ -89,5 +91,5 @@ async fn hint(service: &BrokerService, head: &mut Parts) -> Option<String> {
 }
 
 fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>, list: &str) -> String {
-    did_you_mean(typed, known).unwrap_or_else(|| format!("`magnetar admin {list}` shows what there is"))
+    did_you_mean(typed, known).unwrap_or_else(|| format!("`magnetar admin {list}` lists the existing names"))
 }

@@ -15,7 +15,8 @@ type Chunk = Result<Bytes, axum::Error>;
 #[derive(Clone, Copy)]
 pub(super) struct ErrorTrailer(pub(super) fn(String) -> Vec<u8>);
 
-/// Runs the body in a task of its own, so that it also ends, and frees what it holds, while the client does not read.
+/// Ends a streamed response when `session` ends. The body runs in its own task, so it also ends and frees its
+/// resources while the client is not reading.
 pub(super) fn end_with_session(response: Response, session: Session, permit: Permit) -> Response {
     if response.body().size_hint().exact().is_some() {
         return response;
@@ -35,13 +36,13 @@ pub(super) fn end_with_session(response: Response, session: Session, permit: Per
             Some(ErrorTrailer(encode)) => Ok(encode(ended.to_string()).into()),
             None => Err(axum::Error::new(ended)),
         };
-        // This fails only if the client has gone.
+        // This send fails only if the client has disconnected.
         let _ = sender.send(last).await;
     });
     Response::from_parts(head, Body::from_stream(stream::poll_fn(move |context| receiver.poll_recv(context))))
 }
 
-/// Produces a chunk only when the client has taken the previous one.
+/// Forwards the body's chunks, reading each one only after the client has consumed the previous one.
 async fn forward(mut chunks: BodyDataStream, sender: &mpsc::Sender<Chunk>) {
     while let Ok(slot) = sender.reserve().await
         && let Some(chunk) = chunks.next().await

@@ -1,4 +1,4 @@
-//! One change to subscriptions of several topics.
+//! Applies one change to the subscriptions of several topics.
 
 use std::sync::Arc;
 
@@ -10,22 +10,23 @@ use magnetar_common::topic_name::TopicName;
 use super::error::{AdminError, AdminResult};
 use super::targets::TOPICS_AT_A_TIME;
 
-/// Which of a topic's subscriptions are meant.
-pub(super) enum Which {
-    /// 404 if none of the topics has it.
+/// The subscriptions of a topic that a change applies to.
+pub(super) enum Selection {
+    /// One subscription. The request fails with 404 if none of the topics has it.
     Named(String),
-    /// Fine if none of the topics has it.
+    /// One subscription. The request succeeds even if none of the topics has it.
     NamedIfPresent(String),
     All,
 }
 
-/// Calls `change` with every topic and the name of each subscription that is meant. A topic that is already as wanted (its
-/// subscription exists, or is gone) is no failure as long as another one was not: so a call that failed half way can be repeated.
-/// `creates`: the change creates a subscription, and topics that first use may create are created for it.
+/// Calls `change` for each selected subscription of each topic. A topic that is already in the requested
+/// state (the subscription already exists or is already gone) is an error only if no topic was changed, so a
+/// partly failed request can be retried. Set `creates` if the change creates a subscription; missing topics
+/// are then auto-created where that is allowed.
 pub(super) async fn apply<C, F>(
     service: &Arc<BrokerService>,
     topics: Vec<TopicName>,
-    which: Which,
+    which: Selection,
     creates: bool,
     change: C,
 ) -> AdminResult<()>
@@ -37,7 +38,8 @@ where
     let one = |topic: TopicName| {
         let (service, shared) = (Arc::clone(service), Arc::clone(&shared));
         async move {
-            // Creating checks the number of partitions, which does not include one that is being added.
+            // Creation is requested only for a missing topic, because it checks the partition count, which
+            // does not yet include a partition that is being added.
             let is_missing = creates && !service.store.topic_exists(&topic).await?;
             let handle = service.topics.get_or_load(&topic, is_missing).await?;
             if creates {
@@ -63,18 +65,18 @@ where
     }
 }
 
-async fn change_topic<C, F>(topic: Handle, which: &Which, change: &C) -> Result<(), TopicError>
+async fn change_topic<C, F>(topic: Handle, which: &Selection, change: &C) -> Result<(), TopicError>
 where
     C: Fn(Handle, String) -> F + Sync,
     F: Future<Output = Result<(), TopicError>> + Send,
 {
     match which {
-        Which::Named(name) => change(topic, name.clone()).await,
-        Which::NamedIfPresent(name) => match change(topic, name.clone()).await {
+        Selection::Named(name) => change(topic, name.clone()).await,
+        Selection::NamedIfPresent(name) => match change(topic, name.clone()).await {
             Err(TopicError::SubscriptionNotFound(_)) => Ok(()),
             outcome => outcome,
         },
-        Which::All => {
+        Selection::All => {
             for name in topic.subscriptions().await? {
                 change(topic.clone(), name).await?;
             }

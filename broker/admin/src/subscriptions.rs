@@ -1,4 +1,5 @@
-//! Subscriptions. Of a partitioned topic, a call acts on all partitions.
+//! Serves the subscription operations of a topic. On a partitioned topic, an operation applies to all
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use magnetar_broker_core::service::partitions;
 use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
 
-use super::error::{AdminError, AdminResult, not_part};
+use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{Body, Last, Params, Subscription, Topic, check_new_subscription};
 use super::message_id::{MessageId, MessageIds, start_in_batch};
-use super::routes::Need::{Consume, ConsumeAll};
+use super::routes::Requirement::{Consume, ConsumeAll};
 use super::routes::{get, post, put};
-use super::subscription_changes::{self, Which};
+use super::subscription_changes::{self, Selection};
 use super::{Routes, Service, backlog, entries, targets};
 
 pub(super) fn names() -> Routes {
@@ -23,7 +24,7 @@ pub(super) fn names() -> Routes {
 }
 
 pub(super) fn routes() -> Routes {
-    let of_subscription = Routes::new()
+    let subscription_routes = Routes::new()
         .route("/", put(Consume, create).delete(Consume, remove))
         .route("/skip_all", post(Consume, skip_all))
         .route("/skip/{count}", post(Consume, skip))
@@ -32,7 +33,7 @@ pub(super) fn routes() -> Routes {
         .route("/resetcursor/{count}", post(Consume, reset_to_time))
         .route("/expireMessages", post(Consume, expire_up_to))
         .route("/expireMessages/{count}", post(Consume, expire))
-        .route("/properties", get(Consume, properties).put(Consume, describe))
+        .route("/properties", get(Consume, properties).put(Consume, set_properties))
         .route("/analyzeBacklog", post(Consume, backlog::analyze))
         .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated));
     names()
@@ -40,29 +41,29 @@ pub(super) fn routes() -> Routes {
             "/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}",
             post(ConsumeAll, expire_all),
         )
-        .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", of_subscription)
+        .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", subscription_routes)
 }
 
-/// Changes subscriptions of the topic, or of all its partitions.
+/// Applies a change to the selected subscriptions of a topic, or of all its partitions.
 async fn on_each<C, F>(
     service: &Arc<BrokerService>,
     topic: &TopicName,
-    which: Which,
+    which: Selection,
     change: C,
 ) -> AdminResult<NoContent>
 where
     C: Fn(Handle, String) -> F + Send + Sync + 'static,
     F: Future<Output = Result<(), TopicError>> + Send + 'static,
 {
-    let topics = targets::of_topic(service, topic).await?;
+    let topics = targets::expand(service, topic).await?;
     subscription_changes::apply(service, topics, which, false, change).await?;
     Ok(NoContent)
 }
 
 async fn list(service: Service, Topic(topic): Topic) -> AdminResult<Json<BTreeSet<String>>> {
     let mut names = BTreeSet::new();
-    for name in targets::of_topic(&service, &topic).await? {
-        // A partition that was never used has none; asking it would create it.
+    for name in targets::expand(&service, &topic).await? {
+        // A partition that was never used has no subscriptions, and loading it would create it.
         if name != topic && !service.store.topic_exists(&name).await? {
             continue;
         }
@@ -71,14 +72,16 @@ async fn list(service: Service, Topic(topic): Topic) -> AdminResult<Json<BTreeSe
     Ok(Json(names))
 }
 
-/// Without a body the subscription begins at the latest message. A topic that its first use may create is created.
+/// Creates a subscription, at the latest message unless the body gives a position. A missing topic is
+/// auto-created where that is allowed.
 async fn create(
     service: Service,
     Topic(topic): Topic,
     Subscription(name): Subscription,
     body: Body,
 ) -> AdminResult<NoContent> {
-    // A broker that adds a partition here copies the stored subscriptions to it, whatever their names are.
+    // When a broker adds a partition, it copies the existing subscriptions through this path, even those
+    // whose names are not valid for new subscriptions.
     let is_copy = match check_new_subscription(&name) {
         Ok(()) => false,
         Err(_) if partitions::first_partition_has(&service, &topic, &name).await? => true,
@@ -97,12 +100,13 @@ async fn create(
             topic.create_subscription(&name, start, properties).await
         }
     };
-    let topics = targets::of_topic(&service, &topic).await?;
-    subscription_changes::apply(&service, topics, Which::Named(name), true, create).await?;
+    let topics = targets::expand(&service, &topic).await?;
+    subscription_changes::apply(&service, topics, Selection::Named(name), true, create).await?;
     Ok(NoContent)
 }
 
-/// Of a partitioned topic all partitions have the same.
+/// Returns a subscription's properties. All partitions have the same properties, so only the first used one
+/// is read.
 async fn properties(
     service: Service,
     Topic(topic): Topic,
@@ -113,21 +117,21 @@ async fn properties(
     Ok(Json(targets::load(&service, one).await?.subscription_properties(&name, None).await?))
 }
 
-async fn describe(
+async fn set_properties(
     service: Service,
     Topic(topic): Topic,
     Subscription(name): Subscription,
     body: Body,
 ) -> AdminResult<NoContent> {
     let properties: BTreeMap<String, String> = body.json()?;
-    let describe = move |topic: Handle, name: String| {
+    let set_properties = move |topic: Handle, name: String| {
         let properties = properties.clone();
         async move { topic.subscription_properties(&name, Some(properties)).await.map(drop) }
     };
-    on_each(&service, &topic, Which::Named(name), describe).await
+    on_each(&service, &topic, Selection::Named(name), set_properties).await
 }
 
-/// By topic.
+/// Returns the replication status of a subscription for each partition, which is always false.
 async fn is_replicated(
     service: Service,
     Topic(topic): Topic,
@@ -148,7 +152,7 @@ async fn set_replicated(
 ) -> AdminResult<NoContent> {
     let Json(_) = is_replicated(service, Topic(topic), Subscription(name)).await?;
     match body.json()? {
-        true => Err(not_part("the replication to other clusters")),
+        true => Err(not_implemented("replication to other clusters")),
         false => Ok(NoContent),
     }
 }
@@ -162,7 +166,7 @@ async fn remove(
     let force = params.flag("force");
     let delete =
         move |topic: Handle, name: String| async move { topic.delete_subscription(&name, force).await };
-    on_each(&service, &topic, Which::Named(name), delete).await
+    on_each(&service, &topic, Selection::Named(name), delete).await
 }
 
 async fn skip_all(
@@ -171,10 +175,11 @@ async fn skip_all(
     Subscription(name): Subscription,
 ) -> AdminResult<NoContent> {
     let skip = |topic: Handle, name: String| async move { topic.skip_all(&name).await };
-    on_each(&service, &topic, Which::Named(name), skip).await
+    on_each(&service, &topic, Selection::Named(name), skip).await
 }
 
-/// 405 for a partitioned topic: a count is about one partition.
+/// Skips `count` messages of a subscription. Returns 405 for a partitioned topic, because a count applies to
+/// one partition.
 async fn skip(
     service: Service,
     Topic(topic): Topic,
@@ -185,7 +190,8 @@ async fn skip(
     Ok(NoContent)
 }
 
-/// 405 for a partitioned topic: a message is in one partition.
+/// Skips the listed messages of a subscription. Returns 405 for a partitioned topic, because a message id
+/// belongs to one partition.
 async fn skip_ids(
     service: Service,
     Topic(topic): Topic,
@@ -206,10 +212,11 @@ async fn reset_to_time(
     let reset = move |topic: Handle, name: String| async move {
         topic.reset_cursor(&name, SeekTarget::PublishTime(unix_ms)).await
     };
-    on_each(&service, &topic, Which::Named(name), reset).await
+    on_each(&service, &topic, Selection::Named(name), reset).await
 }
 
-/// 405 for a partitioned topic: a message is in one partition. The earliest and the latest are in all.
+/// Moves a subscription's cursor to a message id. For a partitioned topic, only earliest and latest are
+/// accepted; other ids return 405.
 async fn reset_to_message(
     service: Service,
     Topic(topic): Topic,
@@ -222,11 +229,12 @@ async fn reset_to_message(
             let target = SeekTarget::Id(end.clone());
             async move { topic.reset_cursor(&name, target).await }
         };
-        return on_each(&service, &topic, Which::Named(name), reset).await;
+        return on_each(&service, &topic, Selection::Named(name), reset).await;
     }
     let topic = targets::load(&service, &topic).await?;
     let start = match id.in_batch() {
-        // Without the entry the size of the batch is unknown; the next entry is meant.
+        // If the entry does not exist, the batch index is ignored and the cursor starts at the next existing
+        // entry.
         Some((position, first)) => match topic.read(position).await? {
             Some(entry) => start_in_batch(position, first, entries::messages_in(&entry)?),
             None => id.start()?,
@@ -243,10 +251,11 @@ async fn expire(
     Subscription(name): Subscription,
     Last(age_seconds): Last<u64>,
 ) -> AdminResult<NoContent> {
-    expire_older(&service, &topic, Which::Named(name), age_seconds).await
+    expire_older(&service, &topic, Selection::Named(name), age_seconds).await
 }
 
-/// 405 for a partitioned topic: a message is in one partition.
+/// Expires a subscription's messages up to a message id. Returns 405 for a partitioned topic, because a
+/// message id belongs to one partition.
 async fn expire_up_to(
     service: Service,
     Topic(topic): Topic,
@@ -264,13 +273,13 @@ async fn expire_all(
     Topic(topic): Topic,
     Last(age_seconds): Last<u64>,
 ) -> AdminResult<NoContent> {
-    expire_older(&service, &topic, Which::All, age_seconds).await
+    expire_older(&service, &topic, Selection::All, age_seconds).await
 }
 
 async fn expire_older(
     service: &Arc<BrokerService>,
     topic: &TopicName,
-    which: Which,
+    which: Selection,
     age_seconds: u64,
 ) -> AdminResult<NoContent> {
     let expire = move |topic: Handle, name: String| async move { topic.expire(&name, age_seconds).await };

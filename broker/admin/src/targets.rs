@@ -1,4 +1,5 @@
-//! The topics that a call is about: of a partitioned topic its partitions, wherever they are served.
+//! Resolves the topics that a request applies to, such as the partitions of a partitioned topic, and calls
+//! their owners.
 
 use axum::http::Method;
 use futures::stream::{self, StreamExt};
@@ -15,23 +16,24 @@ use serde_json::Value;
 
 use super::error::{AdminError, AdminResult};
 
-/// The topic's handle, loaded if need be, never created.
+/// Returns a topic's handle, loading the topic if necessary. Never creates the topic.
 pub(super) async fn load(service: &BrokerService, topic: &TopicName) -> AdminResult<Handle> {
     Ok(service.topics.get_or_load(topic, false).await?)
 }
 
-/// The partitions of a partitioned topic; otherwise the topic itself.
-pub(super) async fn of_topic(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
+/// Returns the partitions of a partitioned topic, or the topic itself if it is not partitioned.
+pub(super) async fn expand(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
     match service.store.partitions(topic).await? {
         Some(record) => Ok((0..record.partitions).map(|partition| topic.with_partition(partition)).collect()),
         None => Ok(vec![topic.clone()]),
     }
 }
 
-/// The same without partitions that were never used: they are empty, and asking one would create it.
+/// Returns the topic itself or its partitions, omitting partitions that were never used. Those are empty, and
+/// loading one would create it.
 pub(super) async fn used(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
     let mut used = Vec::new();
-    for name in of_topic(service, topic).await? {
+    for name in expand(service, topic).await? {
         if name == *topic || is_used(service, &name).await? {
             used.push(name);
         }
@@ -39,18 +41,19 @@ pub(super) async fn used(service: &BrokerService, topic: &TopicName) -> AdminRes
     Ok(used)
 }
 
-/// Whether a partition may hold anything. Non-persistent ones have no records: only their owner knows.
+/// Returns whether a partition may hold data. Always true for a non-persistent partition, which has no
+/// metadata record to check.
 pub(super) async fn is_used(service: &BrokerService, partition: &TopicName) -> AdminResult<bool> {
     Ok(partition.domain() == Domain::NonPersistent || service.store.topic_exists(partition).await?)
 }
 
-/// The namespace's policies, or 404.
+/// Returns a namespace's policies, or 404.
 pub(super) async fn policies(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Policies> {
     let found = service.store.namespace(namespace).await?;
     found.ok_or_else(|| AdminError::not_found(format!("namespace {namespace}")))
 }
 
-/// Where the namespace is cut, or 404.
+/// Returns a namespace's bundle boundaries, or 404.
 pub(super) async fn bundles(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Bundles> {
     let policies = policies(service, namespace).await?;
     match &service.cluster {
@@ -59,8 +62,9 @@ pub(super) async fn bundles(service: &BrokerService, namespace: &NamespaceName) 
     }
 }
 
-/// What another broker answers about a topic that it serves. `call` is the rest of the path behind the topic's name.
-pub(super) async fn ask_owner<T: DeserializeOwned>(
+/// Sends a request about a topic to the broker that owns it and parses the JSON response. `call` is the part
+/// of the path after the topic name.
+pub(super) async fn call_owner<T: DeserializeOwned>(
     service: &BrokerService,
     owner: &Owner,
     method: Method,
@@ -75,18 +79,19 @@ pub(super) async fn ask_owner<T: DeserializeOwned>(
     serde_json::from_slice(&answer.body).map_err(AdminError::internal)
 }
 
-/// A call about one topic, as its caller would make it at the topic's owner.
-pub(super) struct Call<'a> {
+/// A request about one topic that is sent to the topic's owner on behalf of the original caller.
+pub(super) struct OwnerRequest<'a> {
     pub(super) caller: &'a Caller,
     pub(super) topic: &'a TopicName,
-    /// What follows the topic's name in the path.
+    /// The part of the path after the topic name.
     pub(super) rest: &'a str,
-    /// With one it is a POST.
+    /// The JSON body. With a body the request is a POST; without one it is a GET.
     pub(super) body: Option<Value>,
 }
 
-impl Call<'_> {
-    /// The owner's answer, or `here` if this broker is the owner.
+impl OwnerRequest<'_> {
+    /// Sends the request to the topic's owner and returns its response. If this broker is the owner, awaits
+    /// `here` instead.
     pub(super) async fn or<T: DeserializeOwned>(
         self,
         service: &BrokerService,
@@ -101,7 +106,8 @@ impl Call<'_> {
     }
 }
 
-/// The topics of a namespace that are stored. A partition that was never used is not; working on it would create it.
+/// Returns the topics of a namespace that exist in storage. Partitions that were never used are omitted,
+/// because operating on one would create it.
 pub(super) async fn stored(
     service: &BrokerService,
     namespace: &NamespaceName,
@@ -115,7 +121,8 @@ pub(super) async fn stored(
     Ok(stored)
 }
 
-/// Closes the topics, as many as possible at a time; their clients come back.
+/// Unloads the topics concurrently, and returns the first error after all have been attempted. Their clients
+/// reconnect.
 pub(super) async fn unload(service: &BrokerService, topics: Vec<TopicName>) -> AdminResult<()> {
     let close = |topic: TopicName| async move { service.topics.unload(&topic).await };
     let mut outcomes = stream::iter(topics).map(close).buffer_unordered(TOPICS_AT_A_TIME);

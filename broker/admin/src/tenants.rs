@@ -1,4 +1,4 @@
-//! `/tenants`: tenants, with their administrators and clusters.
+//! Serves `/tenants`, which manages tenants with their admin roles and allowed clusters.
 
 use axum::Json;
 use axum::response::NoContent;
@@ -6,7 +6,7 @@ use magnetar_broker_core::namespace::{Target, TenantInfo};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Params};
-use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::Requirement::{Superuser, TenantAdmin};
 use super::routes::get;
 use super::{Routes, Service};
 

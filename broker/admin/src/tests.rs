@@ -1,4 +1,4 @@
-//! The router over a bound listener, with records in memory and no topic that can be loaded.
+//! Tests the router over a real listener, with in-memory metadata and a topic loader that always fails.
 
 mod applied;
 mod concurrent;
@@ -31,12 +31,12 @@ struct Admin {
     address: std::net::SocketAddr,
 }
 
-struct Answer {
+struct TestResponse {
     status: u16,
     body: String,
 }
 
-impl Answer {
+impl TestResponse {
     fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
@@ -70,7 +70,7 @@ impl Admin {
         Self { address }
     }
 
-    async fn call(&self, method: &str, path: &str, body: &str) -> Answer {
+    async fn call(&self, method: &str, path: &str, body: &str) -> TestResponse {
         let mut stream = TcpStream::connect(self.address).await.expect("a connection");
         let length = body.len();
         let request = format!(
@@ -82,10 +82,10 @@ impl Admin {
         let text = String::from_utf8(text).expect("text");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head");
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        Answer { status, body: body.to_owned() }
+        TestResponse { status, body: body.to_owned() }
     }
 
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> TestResponse {
         self.call("GET", path, "").await
     }
 
@@ -95,7 +95,7 @@ impl Admin {
 }
 
 #[tokio::test]
-async fn a_new_cluster_shows_itself() {
+async fn a_new_cluster_lists_its_default_resources() {
     let admin = Admin::start().await;
     assert_eq!(admin.get("/admin/v2/clusters").await.json(), json!(["standalone"]));
     assert_eq!(admin.get("/admin/v2/tenants").await.json(), json!(["public", "pulsar"]));
@@ -109,7 +109,7 @@ async fn a_new_cluster_shows_itself() {
 }
 
 #[tokio::test]
-async fn every_refusal_has_a_reason() {
+async fn every_error_has_a_reason() {
     let admin = Admin::start().await;
     for (method, path, body, status) in [
         ("GET", "/admin/v2/no/such/thing", "", 404),
@@ -218,13 +218,13 @@ async fn policies_are_kept_as_they_were_set() {
 }
 
 #[tokio::test]
-async fn a_namespace_takes_what_tools_send_for_its_bundles() {
+async fn namespace_creation_accepts_the_bundle_formats_of_all_tools() {
     let admin = Admin::start().await;
     for (index, (body, bundles)) in [
         (json!({}), 4),
         (json!({"bundles": {"numBundles": 16}, "retention_policies": null}), 16),
         (json!({"bundles": {"boundaries": [], "numBundles": 2}}), 2),
-        // pulsar-admin sends a whole record, properties that the broker acts on among them.
+        // pulsar-admin sends a complete record, including properties that affect the broker's behavior.
         (json!({"bundles": {"numBundles": 3}, "deleted": false, "autoTopicCreationOverride": null}), 3),
         (json!({"bundles": {"boundaries": ["0x00000000", "0xffffffff"], "numBundles": 1}}), 1),
     ]
@@ -262,7 +262,7 @@ async fn permissions_are_granted_read_and_revoked() {
 }
 
 #[tokio::test]
-async fn what_is_not_part_of_this_is_never_set_and_refused_with_a_sentence() {
+async fn unsupported_policies_read_as_unset_and_cannot_be_set() {
     let admin = Admin::start().await;
     for of in ["/admin/v2/namespaces/public/default", "/admin/v2/persistent/public/default/t"] {
         for policy in ["offloadPolicies", "replicatorDispatchRate"] {
@@ -303,7 +303,8 @@ async fn a_schema_is_stored_and_read_back() {
     assert_eq!(posted.json(), json!({"version": 0}));
     let read = admin.get(&format!("{path}/schema/0")).await.json();
     assert_eq!((&read["type"], &read["data"]), (&schema["type"], &schema["schema"]));
-    // Another topic, though of the same name.
+    // A non-persistent topic with the same local name is a different topic, so deleting it must keep the
+    // schema.
     assert_eq!(admin.status("DELETE", "/admin/v2/non-persistent/public/default/t", Value::Null).await, 404);
     assert_eq!(admin.get(&format!("{path}/schema/0")).await.status, 200);
     assert_eq!(admin.status("POST", &format!("{path}/schema"), json!({"type": "NOPE"})).await, 412);
@@ -395,7 +396,11 @@ async fn racks_groups_domains_and_quotas_are_kept_as_pulsars_tools_write_them() 
     let namespace = "/admin/v2/namespaces/public/default";
     assert_eq!(admin.status("POST", &format!("{namespace}/resourcegroup/none"), json!(null)).await, 404);
     assert_eq!(admin.status("POST", &format!("{namespace}/resourcegroup/g"), json!(null)).await, 204);
-    assert_eq!(admin.status("DELETE", group, json!(null)).await, 412, "a namespace is in it");
+    assert_eq!(
+        admin.status("DELETE", group, json!(null)).await,
+        412,
+        "a group with a member namespace cannot be deleted"
+    );
     assert_eq!(admin.status("DELETE", &format!("{namespace}/resourcegroup"), json!(null)).await, 204);
     assert_eq!(admin.status("DELETE", group, json!(null)).await, 204);
 
@@ -439,7 +444,11 @@ async fn the_only_broker_splits_its_bundles_too() {
     let split = |bundle: &str, how: &str| format!("{bundles}/{bundle}/split?splitAlgorithmName={how}");
     let half = split("0x00000000_0x40000000", "range_equally_divide");
     assert_eq!(admin.status("PUT", &half, json!(null)).await, 204);
-    assert_eq!(admin.status("PUT", &half, json!(null)).await, 412, "it is no bundle any more");
+    assert_eq!(
+        admin.status("PUT", &half, json!(null)).await,
+        412,
+        "the range stops being a bundle after the split"
+    );
     let there = split("0x40000000_0x80000000", "specified_positions_divide");
     assert_eq!(admin.status("PUT", &there, json!([0x7000_0000u32, 0x5000_0000])).await, 204);
     assert_eq!(
@@ -461,7 +470,7 @@ async fn the_only_broker_splits_its_bundles_too() {
 }
 
 #[tokio::test]
-async fn what_is_not_part_of_magnetar_says_so_however_much_is_sent() {
+async fn unsupported_features_return_a_reason_for_any_body_size() {
     let admin = Admin::start().await;
     let long = "x".repeat(3 << 20);
     for (method, path, body, text) in [
@@ -486,7 +495,8 @@ async fn what_is_not_part_of_magnetar_says_so_however_much_is_sent() {
     assert_eq!(admin.status("POST", clusters, json!(["standalone"])).await, 204);
 }
 
-/// The table says who may call what, and `tests/access` tries each of its cells on a running process.
+/// Checks that `routes.txt` lists every route. That table states who may call each route, and `tests/access`
+/// verifies it against a running process.
 #[tokio::test]
 async fn every_route_has_its_row_in_the_table_of_access() {
     let mut rows = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! The topics that wait for a rate, and the busiest ones, of all brokers. Pulsar does not have this path.
+//! Lists the throttled topics and the busiest topics of all brokers. Pulsar does not have this path.
 
 use axum::Json;
 use axum::http::Method;
@@ -8,13 +8,13 @@ use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
 use serde::{Deserialize, Serialize};
 
 use super::extract::Params;
-use super::routes::Need::Metrics;
+use super::routes::Requirement::Metrics;
 use super::routes::get;
 use super::{Routes, Service, brokers};
 use crate::metrics;
 
 const ROWS_MAX: usize = 50;
-const BROKERS_AT_A_TIME: usize = 16;
+const CONCURRENT_BROKERS: usize = 16;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -23,7 +23,7 @@ struct Row {
     topic: String,
     msg_rate_in: u64,
     msg_rate_out: u64,
-    /// What waits, and for whose rate.
+    /// A description of the operations that are throttled and of the rate limits that throttle them.
     throttled: String,
 }
 
@@ -48,8 +48,8 @@ async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
             cluster.directory().now().values().filter(|broker| broker.broker_id != own).cloned().collect();
         rows.extend(
             stream::iter(others)
-                .map(|broker| ask(&service, broker))
-                .buffer_unordered(BROKERS_AT_A_TIME)
+                .map(|broker| peer_rows(&service, broker))
+                .buffer_unordered(CONCURRENT_BROKERS)
                 .concat()
                 .await,
         );
@@ -59,11 +59,11 @@ async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
     Json(rows)
 }
 
-/// A broker that does not answer has a row that says so.
-async fn ask(service: &BrokerService, broker: BrokerRecord) -> Vec<Row> {
+/// Fetches another broker's rows. If that fails, returns one row with the error.
+async fn peer_rows(service: &BrokerService, broker: BrokerRecord) -> Vec<Row> {
     let path = format!("/admin/v2/broker-stats/top?{THIS_BROKER}=true");
     let answer = service.peers.call(&broker.addresses(), Method::GET, &path, "").await;
     answer.map_err(|error| error.to_string()).and_then(|answer| answer.json()).unwrap_or_else(|reason| {
-        vec![Row { broker: broker.broker_id, throttled: format!("not known: {reason}"), ..Row::default() }]
+        vec![Row { broker: broker.broker_id, throttled: format!("unknown: {reason}"), ..Row::default() }]
     })
 }

@@ -1,4 +1,4 @@
-//! Topics: created, deleted, inspected, unloaded, terminated, compacted.
+//! Serves topic operations: create, delete, inspect, unload, terminate and compact.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ use magnetar_proto::bookkeeper::paths::ledger_path;
 use magnetar_proto::ids::LedgerId;
 use serde_json::{Value, json};
 
-use super::error::{AdminError, AdminResult, not_part};
-use super::extract::{Body, Last, Namespace, OfDomain, Params, Topic};
+use super::error::{AdminError, AdminResult, not_implemented};
+use super::extract::{Body, Last, Namespace, Params, RouteDomain, Topic};
 use super::namespace_topics::listed;
-use super::routes::Need::{Consume, List, Lookup, TenantAdmin};
+use super::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
 use super::routes::{delete, get, post, put};
 use super::{Routes, Service, internal_info, message_id, partitions, targets};
 
-pub(super) fn of_segments() -> Routes {
+pub(super) fn segment_routes() -> Routes {
     Routes::new()
         .route("/{tenant}/{namespace}/{topic}/stats", get(Lookup, stats))
         .route("/{tenant}/{namespace}/{topic}/internalStats", get(Lookup, internal_stats))
@@ -32,7 +32,7 @@ pub(super) fn of_segments() -> Routes {
 }
 
 pub(super) fn routes() -> Routes {
-    of_segments()
+    segment_routes()
         .route("/{tenant}/{namespace}", get(List, list))
         .route(
             "/{tenant}/{namespace}/{topic}",
@@ -59,7 +59,7 @@ pub(super) fn routes() -> Routes {
 
 async fn list(
     service: Service,
-    OfDomain(domain): OfDomain,
+    RouteDomain(domain): RouteDomain,
     Namespace(name): Namespace,
     params: Params,
 ) -> AdminResult<Response> {
@@ -71,15 +71,15 @@ fn bundle(text: &str) -> AdminResult<BundleRange> {
     text.parse().map_err(|error: InvalidRange| AdminError::precondition(error.to_string()))
 }
 
-/// The last part of the path is a range of hashes here.
+/// Lists the topics in one bundle. On this route, the `{topic}` path segment holds a bundle range.
 async fn list_in_bundle(
     service: Service,
-    OfDomain(domain): OfDomain,
+    RouteDomain(domain): RouteDomain,
     Namespace(name): Namespace,
     Last(topic): Last<String>,
     params: Params,
 ) -> AdminResult<Response> {
-    let no_bundle = format!("{topic} is no bundle; to look at a topic use …/stats");
+    let no_bundle = format!("{topic} is not a bundle range; to inspect a topic, use …/stats");
     let range = bundle(&topic).map_err(|_| AdminError::new(StatusCode::METHOD_NOT_ALLOWED, no_bundle))?;
     listed(&service, &name, &[domain], &params, Some(range)).await
 }
@@ -91,13 +91,13 @@ async fn offload_status(service: Service, Topic(topic): Topic) -> AdminResult<Js
 
 async fn offload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
     targets::load(&service, &topic).await?;
-    Err(not_part("the offloading of ledgers"))
+    Err(not_implemented("ledger offloading"))
 }
 
-/// The body may carry the topic's properties.
+/// Creates a non-partitioned topic. The body may contain the topic's properties.
 async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
     if service.store.partitions(&topic).await?.is_some() {
-        return Err(AdminError::conflict(format!("partitioned topic {topic} exists already")));
+        return Err(AdminError::conflict(format!("partitioned topic {topic} already exists")));
     }
     let properties = body.optional_json::<BTreeMap<String, String>>()?.unwrap_or_default();
     check_source(&properties)?;
@@ -108,10 +108,11 @@ async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResul
     Ok(NoContent)
 }
 
-/// Pulsar's tools create a shadow topic as one with this property.
+/// Returns 501 if the properties request a shadow topic, which Pulsar's tools mark with
+/// `PULSAR.SHADOW_SOURCE`.
 pub(super) fn check_source(properties: &BTreeMap<String, String>) -> AdminResult<()> {
     match properties.contains_key("PULSAR.SHADOW_SOURCE") {
-        true => Err(not_part("the replication to shadow topics")),
+        true => Err(not_implemented("replication to shadow topics")),
         false => Ok(()),
     }
 }
@@ -120,7 +121,7 @@ fn changes(properties: BTreeMap<String, String>) -> Vec<(String, Option<String>)
     properties.into_iter().map(|(key, value)| (key, Some(value))).collect()
 }
 
-/// Those of a partitioned topic are in its record.
+/// Returns a topic's properties. A partitioned topic stores them in its partition metadata.
 async fn properties(service: Service, Topic(topic): Topic) -> AdminResult<Json<BTreeMap<String, String>>> {
     if let Some(record) = service.store.partitions(&topic).await? {
         return Ok(Json(record.properties.unwrap_or_default()));
@@ -146,7 +147,9 @@ async fn change_properties(
 }
 
 async fn remove_property(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
-    let key = params.get("key").ok_or_else(|| AdminError::precondition("name the property: …?key=NAME"))?;
+    let key = params
+        .get("key")
+        .ok_or_else(|| AdminError::precondition("the query parameter key is required, as in ?key=NAME"))?;
     change_properties(&service, &topic, vec![(key.to_owned(), None)]).await
 }
 
@@ -168,7 +171,7 @@ async fn trim(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
     Ok(NoContent)
 }
 
-/// Begins a compaction, of each partition of a partitioned topic. 409 while one is under way.
+/// Starts a compaction of a topic, or of each of its partitions. Returns 409 if one is already in progress.
 async fn compact(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
     for name in targets::used(&service, &topic).await? {
         targets::load(&service, &name).await?.compact().await?;
@@ -176,7 +179,8 @@ async fn compact(service: Service, Topic(topic): Topic) -> AdminResult<NoContent
     Ok(NoContent)
 }
 
-/// Of a partitioned topic, the status of the partition that matters most: one at work, or one that failed.
+/// Returns a topic's compaction status. For a partitioned topic, returns the most significant one, such as
+/// running or failed.
 async fn compaction_status(service: Service, Topic(topic): Topic) -> AdminResult<Json<CompactionStatus>> {
     let mut most = CompactionStatus::default();
     for name in targets::used(&service, &topic).await? {
@@ -218,14 +222,15 @@ async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminRe
     Ok(Json(stats).into_response())
 }
 
-/// With `metadata=true` also on which bookies each ledger lies.
+/// Returns a topic's ledgers and cursors. With `metadata=true`, also returns the bookies that store each
+/// ledger.
 async fn internal_stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
     let stats = targets::load(&service, &topic).await?.internal_stats().await?;
     let mut stats = serde_json::to_value(stats).map_err(AdminError::internal)?;
     if params.flag("metadata") {
         for ledger in stats["ledgers"].as_array_mut().into_iter().flatten() {
             let Some(id) = ledger["ledgerId"].as_i64().and_then(LedgerId::from_wire) else { continue };
-            // `null` for a ledger that has been deleted meanwhile.
+            // The metadata is `null` for a ledger that was deleted in the meantime.
             let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
             let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());
             ledger["metadata"] = record.map(|record| internal_info::shown(&record)).into();
@@ -239,9 +244,9 @@ async fn last_message_id(service: Service, Topic(topic): Topic) -> AdminResult<J
     Ok(Json(message_id::to_json(&topic, last)))
 }
 
-/// A topic that exists but is not in memory is as good as unloaded.
+/// Unloads a topic or its partitions. Succeeds if the topic exists but is not loaded.
 async fn unload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
-    let topics = targets::of_topic(&service, &topic).await?;
+    let topics = targets::expand(&service, &topic).await?;
     let plain = topics.first() == Some(&topic);
     if plain && !service.store.topic_exists(&topic).await? {
         return Err(AdminError::not_found(format!("topic {topic}")));

@@ -1,4 +1,5 @@
-//! Parts of Pulsar that Magnetar does not have. A call about one is answered with a sentence, never with a cut connection.
+//! Responds to requests for Pulsar features that Magnetar does not implement. The client always receives an
+//! explanation instead of a reset connection.
 
 use axum::body::Body;
 use axum::extract::OriginalUri;
@@ -7,10 +8,10 @@ use futures::StreamExt;
 
 use super::Routes;
 use super::error::AdminError;
-use super::routes::Need::Login;
+use super::routes::Requirement::Login;
 use super::routes::get;
 
-/// First parts of paths, with what they are about.
+/// Path prefixes of unimplemented features, each with the subject of its error message.
 const PATHS: [(&str, &str); 13] = [
     ("/admin/v2/functions", "Pulsar Functions are"),
     ("/admin/v2/sinks", "Pulsar IO is"),
@@ -18,7 +19,7 @@ const PATHS: [(&str, &str); 13] = [
     ("/admin/v2/worker", "Pulsar Functions are"),
     ("/admin/v2/worker-stats", "Pulsar Functions are"),
     ("/admin/v3/functions", "Pulsar Functions are"),
-    ("/admin/v3/packages", "the package management is"),
+    ("/admin/v3/packages", "package management is"),
     ("/admin/v3/sink", "Pulsar IO is"),
     ("/admin/v3/sinks", "Pulsar IO is"),
     ("/admin/v3/source", "Pulsar IO is"),
@@ -27,22 +28,23 @@ const PATHS: [(&str, &str); 13] = [
     ("/proxy-stats", "the Pulsar proxy is"),
 ];
 
-const OFFLOADING: &str = "the offloading of ledgers";
+const OFFLOADING: &str = "ledger offloading";
 
-/// Policies for such parts, each with its part.
+/// Policies of unimplemented features, each with the name of its feature.
 const POLICIES: [(&str, &str); 9] = [
-    ("migration", "the migration between clusters"),
+    ("migration", "migration between clusters"),
     ("offload", OFFLOADING),
     ("offloadDeletionLagMs", OFFLOADING),
     ("offloadPolicies", OFFLOADING),
     ("offloadThreshold", OFFLOADING),
     ("offloadThresholdInSeconds", OFFLOADING),
     ("removeOffloadPolicies", OFFLOADING),
-    ("replicatorDispatchRate", "the replication to other clusters"),
-    ("shadowTopics", "the replication to shadow topics"),
+    ("replicatorDispatchRate", "replication to other clusters"),
+    ("shadowTopics", "replication to shadow topics"),
 ];
 
-/// What the policy of this path is for, if that is such a part: it is never set, and tools may ask and unset it.
+/// Returns the unimplemented feature that the policy at `path` belongs to, if any. Such a policy can be read
+/// and removed, but never set.
 pub(super) fn policy(path: &str) -> Option<&'static str> {
     POLICIES.iter().find(|(known, _)| *known == path).map(|(_, part)| *part)
 }
@@ -50,10 +52,11 @@ pub(super) fn policy(path: &str) -> Option<&'static str> {
 pub(super) fn routes() -> Routes {
     let refuse = |what: &'static str| {
         move |OriginalUri(uri): OriginalUri, body: Body| async move {
-            // A client that is still sending would see a cut connection and not the answer.
+            // The body is drained first; otherwise a client that is still uploading would see a reset
+            // connection instead of the response.
             let mut body = body.into_data_stream();
             while let Some(Ok(_)) = body.next().await {}
-            tracing::debug!(path = uri.path(), "a call about a part that is not here");
+            tracing::debug!(path = uri.path(), "rejected a request for an unimplemented Pulsar feature");
             AdminError::new(StatusCode::NOT_IMPLEMENTED, format!("{what} not part of Magnetar"))
         }
     };

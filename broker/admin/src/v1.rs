@@ -1,21 +1,23 @@
-//! What Pulsar's Java client still asks of the first version of this REST, in which namespaces were in clusters.
+//! Serves the paths of admin API v1, in which namespaces belonged to a cluster, that Pulsar's Java client
+//! still calls.
 
 use axum::Json;
 
 use super::error::AdminResult;
 use super::extract::InPath;
-use super::routes::Need::{Superuser, TenantAdmin};
+use super::routes::Requirement::{Superuser, TenantAdmin};
 use super::routes::get;
 use super::{Routes, Service, anti_affinity};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/admin/namespaces/{cluster}/antiAffinity/{group}", get(Superuser, anti_affinity::members))
-        .route("/admin/namespaces/{tenant}/{cluster}", get(TenantAdmin, of_cluster))
+        .route("/admin/namespaces/{tenant}/{cluster}", get(TenantAdmin, list_v1_namespaces))
 }
 
-/// There are no such namespaces here.
-async fn of_cluster(
+/// Lists a tenant's v1 namespaces in a cluster. The list is always empty, because Magnetar has no v1
+/// namespaces.
+async fn list_v1_namespaces(
     service: Service,
     InPath((tenant, cluster)): InPath<(String, String)>,
 ) -> AdminResult<Json<Vec<String>>> {

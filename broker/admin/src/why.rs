@@ -1,4 +1,5 @@
-//! Why nothing is published or delivered: what the topic says, of all its partitions, and what it cannot know of the bookies.
+//! Serves `topics why`, which explains why publishing or delivery has stalled. It combines the diagnoses of a
+//! topic's partitions with the availability of bookies, which the topic cannot see.
 
 use std::time::Duration;
 
@@ -13,21 +14,22 @@ use serde_json::{Map, Value, json};
 
 use super::error::AdminResult;
 use super::extract::{Subscription, Topic};
-use super::routes::Need::{Consume, Lookup};
+use super::routes::Requirement::{Consume, Lookup};
 use super::routes::get;
-use super::targets::{self, Call};
+use super::targets::{self, OwnerRequest};
 use super::{Routes, Service, kafka_groups};
 use crate::survey::too_few_bookies;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn routes() -> Routes {
-    Routes::new()
-        .route("/{tenant}/{namespace}/{topic}/why", get(Lookup, of_topic))
-        .route("/{tenant}/{namespace}/{topic}/subscription/{subscription}/why", get(Consume, of_subscription))
+    Routes::new().route("/{tenant}/{namespace}/{topic}/why", get(Lookup, diagnose_publishing)).route(
+        "/{tenant}/{namespace}/{topic}/subscription/{subscription}/why",
+        get(Consume, diagnose_subscription),
+    )
 }
 
-async fn of_topic(
+async fn diagnose_publishing(
     service: Service,
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
@@ -35,14 +37,15 @@ async fn of_topic(
     why(&service, &caller, &topic, None).await.map(Json)
 }
 
-async fn of_subscription(
+async fn diagnose_subscription(
     service: Service,
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> AdminResult<Json<Why>> {
     match why(&service, &caller, &topic, Some(&name)).await {
-        // A partition's answer is a part of its topic's.
+        // The name may be a Kafka group. Groups are looked up only for a whole topic, because a request for a
+        // partition is one part of such a diagnosis.
         Err(error)
             if error.is_not_found() && service.config.kafka.is_some() && topic.partition().is_none() =>
         {
@@ -59,51 +62,58 @@ async fn why(
     subscription: Option<&str>,
 ) -> AdminResult<Why> {
     if topic.domain() == Domain::NonPersistent {
-        return Ok(stands(
-            "a non-persistent topic drops what no consumer can take at that moment; use persistent:// to keep it",
+        return Ok(stalled(
+            "a non-persistent topic drops messages that no consumer can receive immediately; use \
+             persistent:// to keep them",
         ));
     }
     let partitions = targets::used(service, topic).await?;
     if partitions.first() == Some(topic) {
-        return of_one(service, topic, subscription).await;
+        return diagnose_partition(service, topic, subscription).await;
     }
     let rest = &subscription.map_or("why".into(), |name| format!("subscription/{}/why", encode(name)));
     let ask = |topic: TopicName| async move {
-        let call = Call { caller, topic: &topic, rest, body: None };
-        (topic.local().to_owned(), call.or(service, of_one(service, &topic, subscription)).await)
+        let call = OwnerRequest { caller, topic: &topic, rest, body: None };
+        (topic.local().to_owned(), call.or(service, diagnose_partition(service, &topic, subscription)).await)
     };
     let mut answers: Vec<_> =
         stream::iter(partitions).map(ask).buffered(targets::TOPICS_AT_A_TIME).collect().await;
     if answers.iter().all(|(_, answer)| answer.is_err()) {
         return answers
             .pop()
-            .map_or_else(|| Ok(stands("no client has used any partition yet")), |(_, error)| error);
+            .map_or_else(|| Ok(stalled("no client has used any partition yet")), |(_, error)| error);
     }
     let answers = answers
         .into_iter()
-        .map(|(name, answer)| (name, answer.unwrap_or_else(|error| stands(error.to_string()))));
+        .map(|(name, answer)| (name, answer.unwrap_or_else(|error| stalled(error.to_string()))));
     Ok(merged(&answers.collect::<Vec<_>>()))
 }
 
-async fn of_one(service: &BrokerService, topic: &TopicName, subscription: Option<&str>) -> AdminResult<Why> {
+async fn diagnose_partition(
+    service: &BrokerService,
+    topic: &TopicName,
+    subscription: Option<&str>,
+) -> AdminResult<Why> {
     let own = async { AdminResult::Ok(targets::load(service, topic).await?.why(subscription).await?) };
-    let Some(lack) = lack_of_bookies(service, topic).await else { return own.await };
-    // Without bookies the topic may not open, or wait for a ledger.
-    match tokio::time::timeout(PATIENCE, own).await {
+    let Some(shortage) = bookie_shortage(service, topic).await else { return own.await };
+    // The timeout is needed because, without enough bookies, the topic may fail to load or may wait for a new
+    // ledger.
+    match tokio::time::timeout(DIAGNOSIS_TIMEOUT, own).await {
         Ok(Err(error)) if error.is_not_found() => Err(error),
         Ok(Ok(why))
             if number(&why, "backlogEntries") > 0 || (!why.flowing && why.because != Why::NO_PRODUCER) =>
         {
-            Ok(Why { because: format!("{}; also {lack}", why.because), ..why })
+            Ok(Why { because: format!("{}; in addition, {shortage}", why.because), ..why })
         }
-        Ok(Ok(why)) => Ok(Why { evidence: why.evidence, ..stands(lack) }),
-        _ => Ok(stands(lack)),
+        Ok(Ok(why)) => Ok(Why { evidence: why.evidence, ..stalled(shortage) }),
+        _ => Ok(stalled(shortage)),
     }
 }
 
-/// Without the metadata store nothing is known of them, and the topic may still know its reason.
-async fn lack_of_bookies(service: &BrokerService, topic: &TopicName) -> Option<String> {
-    let look = async {
+/// Returns an explanation if too few bookies are writable for the topic's ensemble. Returns `None` if the
+/// metadata store is unavailable, so that the topic's own diagnosis is still used.
+async fn bookie_shortage(service: &BrokerService, topic: &TopicName) -> Option<String> {
+    let check = async {
         let needed = service
             .policies
             .of(topic)
@@ -113,12 +123,16 @@ async fn lack_of_bookies(service: &BrokerService, topic: &TopicName) -> Option<S
             .map_or(service.config.ensemble, |quorums| quorums.ensemble);
         too_few_bookies(&*Bookies::read(&service.metadata).await.ok()?, needed)
     };
-    Some(format!("too few bookies are writable: {}", tokio::time::timeout(PATIENCE, look).await.ok()??))
+    Some(format!(
+        "too few bookies are writable: {}",
+        tokio::time::timeout(DIAGNOSIS_TIMEOUT, check).await.ok()??
+    ))
 }
 
-/// The reason of the partition that is worst off; the evidence has those of all.
+/// Merges the partitions' diagnoses. The result gives the reason of the worst-affected partition, and its
+/// evidence lists the reasons of all.
 fn merged(answers: &[(String, Why)]) -> Why {
-    // A partition that only waits for messages is no cause while others get some.
+    // An idle partition is not the cause of a problem while other partitions deliver messages.
     let is_delivered = answers.iter().any(|(_, why)| number(why, "deliveredMessages") > 0);
     let is_unused =
         |why: &Why| why.because == Why::NO_PRODUCER || (is_delivered && why.because.starts_with(Why::LATE));
@@ -126,7 +140,11 @@ fn merged(answers: &[(String, Why)]) -> Why {
         let figures = ["backlogEntries", "deliveredMessages", "storedEntries"].map(|name| number(why, name));
         (!is_unused(why), !why.flowing, figures)
     };
-    let (name, worst) = answers.iter().rev().max_by_key(|(_, why)| weight(why)).expect("one has answered");
+    let (name, worst) = answers
+        .iter()
+        .rev()
+        .max_by_key(|(_, why)| weight(why))
+        .expect("at least one partition was diagnosed");
     let because = match answers.iter().all(|(_, why)| why.because == worst.because) {
         true => format!("in each partition: {}", worst.because),
         false => format!("in {name}: {}", worst.because),
@@ -140,6 +158,6 @@ fn number(why: &Why, name: &str) -> u64 {
     why.evidence[name].as_u64().unwrap_or(0)
 }
 
-fn stands(because: impl Into<String>) -> Why {
+fn stalled(because: impl Into<String>) -> Why {
     Why { flowing: false, because: because.into(), evidence: json!({}) }
 }

@@ -1,4 +1,4 @@
-//! The name of one message.
+//! Parses and formats the id of a single message.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,25 +7,27 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 
-/// `ledger:entry[:partition[:index]]`, as Pulsar's clients print it; -1 stands for none. Ordered within a partition.
+/// A message id in the form that Pulsar's clients print: `ledger:entry[:partition[:index]]`, with -1 for an
+/// absent part. Ids are ordered within one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Id {
     pub position: Position,
     pub partition: Option<u32>,
-    /// In a batch of more than one.
+    /// The index within the batch. Set only if the entry holds more than one message.
     pub index: Option<u32>,
 }
 
 impl Id {
-    /// The partition of `topic` that holds it, or else the topic.
+    /// Returns the partition of `topic` that holds this message, or `topic` itself if the id has no partition
+    /// or `topic` is already a partition.
     pub fn place(self, topic: &TopicName) -> TopicName {
         self.partition
             .filter(|_| topic.partition().is_none())
             .map_or_else(|| topic.clone(), |number| topic.with_partition(number))
     }
 
-    /// Whether it is that message, or the entry that holds it.
+    /// Returns whether this id refers to `message` or to the whole entry that contains it.
     pub fn covers(self, message: Id) -> bool {
         self.position == message.position
             && self.index.is_none_or(|index| index == message.index.unwrap_or(0))
@@ -49,7 +51,7 @@ impl FromStr for Id {
             (rest.len() <= 2).then_some(Id { position, partition: part(0)?, index: part(1)? })
         };
         parse().ok_or_else(|| {
-            format!("{text:?} is no message id: write it as `browse` shows it, e.g. 12:0 or 12:0:-1:3")
+            format!("{text:?} is not a message id; write it as `browse` shows it, e.g. 12:0 or 12:0:-1:3")
         })
     }
 }

@@ -1,4 +1,4 @@
-//! What the REST tells of messages, and what it takes to change one.
+//! Defines the JSON types with which the REST API returns messages and accepts edits.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Id;
 
-/// One line of `GET …/messages`. The last one is `End` or `Error`; without it the answer was cut off.
+/// One line of the response to `GET …/messages`. The last line is `End` or `Error`; if neither arrives, the
+/// response was truncated.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Line {
     Message(Message),
-    /// About twice a second.
+    /// A progress report, sent about twice per second.
     Progress(Progress),
     End(Progress),
     Error(String),
@@ -22,11 +23,12 @@ pub enum Line {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// Messages looked at.
+    /// Number of messages examined so far.
     pub searched: u64,
-    /// About how many entries are still to come.
+    /// Estimated number of entries that remain to be searched.
     pub entries_left: u64,
-    /// At the end: given as `from`, these go on where this search stopped.
+    /// The resume positions, set only in the final line. Passing them as `from` continues the search where it
+    /// stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub next: Vec<Id>,
 }
@@ -35,42 +37,44 @@ pub struct Progress {
 #[serde(rename_all = "camelCase")]
 pub struct Message {
     pub id: Id,
-    /// When it was published, by its producer's clock. In UTC, so that the texts sort by time.
+    /// The publish time according to the producer's clock, in UTC, so that the strings sort chronologically.
     pub time: String,
     pub key: Option<String>,
     pub properties: BTreeMap<String, String>,
     pub producer: String,
-    /// Bytes of the payload, uncompressed.
+    /// Size of the uncompressed payload in bytes.
     pub size: usize,
     pub format: Format,
     pub payload: String,
-    /// Why `payload` is not the whole message: cut, encrypted, a chunk, damaged.
+    /// The reason why `payload` is not the complete message: it is cut (truncated), encrypted, a chunk, or
+    /// damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
 
 impl Message {
-    /// Of a dead letter: where it comes from, and why.
+    /// Describes a dead letter's origin and the reason why it was dead-lettered. Returns `None` for other
+    /// messages.
     pub fn death(&self) -> Option<String> {
         let noted = |key| self.properties.get(key).map(String::as_str);
-        let mut told = format!("from {}", noted(notes::REAL_TOPIC)?);
+        let mut description = format!("from {}", noted(notes::REAL_TOPIC)?);
         for (before, key) in [
             (" ", notes::ORIGIN_MESSAGE_ID),
             (", subscription ", notes::REAL_SUBSCRIPTION),
             (": ", notes::REASON),
         ] {
-            told.extend(noted(key).into_iter().flat_map(|text| [before, text]));
+            description.extend(noted(key).into_iter().flat_map(|text| [before, text]));
         }
-        Some(told)
+        Some(description)
     }
 
-    /// Without those that [`Self::death`] tells.
+    /// Returns the properties, excluding the dead-letter properties that [`Self::death`] describes.
     pub fn own_properties(&self) -> impl Iterator<Item = (&String, &String)> {
         let is_dead = self.properties.contains_key(notes::REAL_TOPIC);
         self.properties.iter().filter(move |(key, _)| !is_dead || !notes::ALL.contains(&key.as_str()))
     }
 
-    /// Bytes of memory, about.
+    /// Returns the approximate memory size of the message in bytes.
     pub(crate) fn cost(&self) -> usize {
         let properties = self.properties.iter().flat_map(|(key, value)| [key, value]);
         let texts = properties.chain(&self.key).chain([&self.payload, &self.producer, &self.time]);
@@ -78,21 +82,21 @@ impl Message {
     }
 }
 
-/// A message, and what differs in its copy.
+/// An edit request: the id of a stored message and the fields to change in its copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
     pub id: Id,
-    /// In the format that the original is shown in.
+    /// The new payload, in the format in which the original is shown.
     pub payload: Option<String>,
     pub key: Option<String>,
-    /// `None` removes one.
+    /// Properties to set. A value of `None` removes the property.
     #[serde(default)]
     pub properties: BTreeMap<String, Option<String>>,
 }
 
 impl Change {
-    /// Nothing differs.
+    /// Returns whether the request changes nothing.
     pub fn is_none(&self) -> bool {
         self.payload.is_none() && self.key.is_none() && self.properties.is_empty()
     }

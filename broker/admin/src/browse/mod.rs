@@ -1,6 +1,8 @@
-//! Stored entries as messages for people: batches opened, payloads decoded, searched, and changed into copies.
+//! Converts stored entries into human-readable messages: unpacks batches, decodes payloads, searches them,
+//! and builds edited copies.
 //!
-//! Called by the admin REST, which reads the entries; its clients use the public types. It must never do IO.
+//! The admin API reads the entries and calls this module, which must never do I/O. API clients use its public
+//! types.
 
 mod id;
 mod message;
@@ -10,6 +12,6 @@ mod search;
 
 pub use id::Id;
 pub use message::{Change, Line, Message, Progress};
-pub(crate) use opened::{Opened, SchemaRef};
+pub(crate) use opened::{SchemaRef, UnpackedEntry};
 pub use query::Query;
 pub(crate) use search::{Page, Search};

@@ -1,4 +1,5 @@
-//! A stored entry taken apart into its messages. One that cannot be is one message with a note: nothing is hidden.
+//! Unpacks a stored entry into its messages. An entry that cannot be unpacked is shown as one message with a
+//! note, so that no data is hidden.
 
 use bytes::Bytes;
 use magnetar_broker_message::compression::inflate;
@@ -10,47 +11,52 @@ use magnetar_proto::pulsar::{batch, entry};
 
 use super::Change;
 
-/// Of one message in a batch.
+/// Maximum metadata size of one message in a batch.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
 
-pub(crate) struct Opened {
+pub(crate) struct UnpackedEntry {
     pub(super) metadata: MessageMetadata,
-    /// Uncompressed, unless there is a note.
+    /// The entry's payload. It is uncompressed unless `note` is set.
     pub(super) payload: Bytes,
     note: Option<&'static str>,
 }
 
 /// One message of an entry.
-pub(crate) struct Part {
+pub(crate) struct UnpackedMessage {
     pub(super) metadata: SingleMessageMetadata,
     pub(super) payload: Bytes,
-    /// Why the payload is not the message.
+    /// The reason why `payload` is not the readable message, such as encryption or damage.
     pub(super) note: Option<&'static str>,
 }
 
 /// The schema that a message was written with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SchemaRef {
-    /// Of a dead letter: the topic that it claims to come from.
+    /// The original topic that a dead letter claims, which holds its schema. `None` means the topic being
+    /// browsed.
     pub(crate) origin: Option<String>,
     pub(crate) version: u64,
 }
 
-impl Opened {
-    pub(crate) fn new(stored: &Bytes) -> Opened {
+impl UnpackedEntry {
+    pub(crate) fn new(stored: &Bytes) -> UnpackedEntry {
         let Ok((metadata, payload)) = open_entry(stored) else {
-            return Opened { metadata: Default::default(), payload: stored.clone(), note: Some("damaged") };
+            return UnpackedEntry {
+                metadata: Default::default(),
+                payload: stored.clone(),
+                note: Some("damaged"),
+            };
         };
         let plain = match CompressionType::try_from(metadata.compression.unwrap_or_default()) {
             _ if !metadata.encryption_keys.is_empty() => Err("encrypted"),
             _ if metadata.num_chunks_from_msg() > 1 => Err("a chunk of a larger message"),
             Ok(compression) => inflate(compression, &payload, metadata.uncompressed_size()).ok_or("damaged"),
-            Err(_) => Err("compressed in an unknown way"),
+            Err(_) => Err("compressed with an unknown algorithm"),
         };
-        Opened { metadata, note: plain.as_ref().err().copied(), payload: plain.unwrap_or(payload) }
+        UnpackedEntry { metadata, note: plain.as_ref().err().copied(), payload: plain.unwrap_or(payload) }
     }
 
-    /// How many parts it claims to have.
+    /// Returns the number of messages that the entry's metadata claims to contain.
     pub(crate) fn count(&self) -> u32 {
         self.batch_size().unwrap_or(1)
     }
@@ -62,27 +68,33 @@ impl Opened {
             .map(i32::unsigned_abs)
     }
 
-    pub(crate) fn parts(&self) -> impl Iterator<Item = Part> {
-        let (mut batch, mut is_given) =
+    pub(crate) fn parts(&self) -> impl Iterator<Item = UnpackedMessage> {
+        let (mut batch, mut is_yielded) =
             (self.batch_size().map(|size| batch::decode(self.payload.clone(), size)), false);
         std::iter::from_fn(move || match &mut batch {
             Some(batch) if batch.next_metadata_bytes() > Some(METADATA_BYTES_MAX) => {
-                (!std::mem::replace(&mut is_given, true))
-                    .then(|| Part { note: Some("a batch with too many properties"), ..self.whole() })
+                (!std::mem::replace(&mut is_yielded, true)).then(|| UnpackedMessage {
+                    note: Some("a batch with too many properties"),
+                    ..self.whole()
+                })
             }
             Some(batch) => Some(match batch.next()? {
-                Ok((metadata, payload)) => Part { metadata, payload, note: None },
-                Err(_) => Part { note: Some("damaged"), ..self.whole() },
+                Ok((metadata, payload)) => UnpackedMessage { metadata, payload, note: None },
+                Err(_) => UnpackedMessage { note: Some("damaged"), ..self.whole() },
             }),
-            None => (!std::mem::replace(&mut is_given, true)).then(|| self.whole()),
+            None => (!std::mem::replace(&mut is_yielded, true)).then(|| self.whole()),
         })
     }
 
-    fn whole(&self) -> Part {
-        Part { metadata: as_single(&self.metadata), payload: self.payload.clone(), note: self.note }
+    fn whole(&self) -> UnpackedMessage {
+        UnpackedMessage {
+            metadata: as_single(&self.metadata),
+            payload: self.payload.clone(),
+            note: self.note,
+        }
     }
 
-    pub(crate) fn schema_of(&self, part: &Part) -> Option<SchemaRef> {
+    pub(crate) fn schema_of(&self, part: &UnpackedMessage) -> Option<SchemaRef> {
         match self.metadata.schema_version.as_ref().and_then(|version| version.first_chunk()) {
             _ if part.note.is_some() => None,
             Some(version) => Some(SchemaRef { origin: None, version: u64::from_be_bytes(*version) }),
@@ -93,15 +105,16 @@ impl Opened {
         }
     }
 
-    /// A new entry with this one message, changed. It keeps the schema, and is due at once.
+    /// Builds a new entry that contains only this message, with `change` applied. The copy keeps the schema
+    /// version and has no delivery delay.
     pub(crate) fn copy(
         &self,
-        part: Part,
+        part: UnpackedMessage,
         change: Change,
         codec: &Codec,
         now_ms: u64,
     ) -> Result<Bytes, String> {
-        let Part { mut metadata, mut payload, note } = part;
+        let UnpackedMessage { mut metadata, mut payload, note } = part;
         if let Some(note) = note {
             return Err(format!("message {} is {note}; publish a new one with a client", change.id));
         }
@@ -131,7 +144,7 @@ impl Opened {
     }
 }
 
-impl Part {
+impl UnpackedMessage {
     pub(super) fn property(&self, key: &str) -> Option<&str> {
         self.metadata.properties.iter().find(|property| property.key == key).map(|found| found.value.as_str())
     }

@@ -1,4 +1,4 @@
-//! Which messages are wanted: the query of `GET …/messages`, read and written.
+//! Parses and formats the query of `GET …/messages`, which selects the messages to return.
 
 use std::fmt;
 use std::time::UNIX_EPOCH;
@@ -8,7 +8,8 @@ use magnetar_common::topic_name::encode;
 
 use super::Id;
 
-/// The beginning of the last messages is found by reading their entries one by one.
+/// Maximum value of `last`. It is limited because the starting position is found by reading entries backwards
+/// one at a time.
 const LAST_MAX: u64 = 1_000;
 const CONDITIONS_MAX: usize = 16;
 const NAMES: [&str; 12] = [
@@ -26,37 +27,40 @@ const NAMES: [&str; 12] = [
     "hex",
 ];
 
-/// Of `from`, `since` and `last` the latest beginning counts; a message must meet every condition.
+/// The filters and limits of a message search. The search starts at the latest of `from`, `since` and `last`,
+/// and a message must match every filter.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Query {
-    /// One id, at whose time the other partitions begin unless there is `since`; or one for each partition.
+    /// The starting ids, one per partition. With a single id and no `since`, the other partitions start at
+    /// that message's publish time.
     pub from: Vec<Id>,
-    /// `24h`, `2026-01-31`, `2026-01-31T08:15:00Z`.
+    /// The starting time, relative or absolute: `24h`, `2026-01-31`, `2026-01-31T08:15:00Z`.
     pub since: Option<String>,
-    /// So many of the newest messages of each partition.
+    /// Starts the search this many messages before the end of each partition.
     pub last: Option<u64>,
-    /// Only what it has not acknowledged.
+    /// Restricts the search to messages that this subscription has not acknowledged.
     pub subscription: Option<String>,
     pub key: Option<String>,
-    /// In the payload as it is shown, the key or a property's value.
+    /// Text that must occur in the displayed payload, the key or a property value.
     pub grep: Option<String>,
-    /// `NAME=VALUE`: a property, or a field of the payload such as `customer.id`.
+    /// Conditions of the form `NAME=VALUE`, where `NAME` is a property or a payload field such as
+    /// `customer.id`.
     pub conditions: Vec<String>,
-    /// The search ends after so many messages, or so much time.
+    /// Maximum number of messages to return. `seconds` limits the duration of the search in the same way.
     pub limit: Option<u64>,
     pub seconds: Option<u64>,
-    /// It waits for new messages.
+    /// Whether to keep waiting for new messages at the end of the topic.
     pub follow: bool,
-    /// Payloads are cut after so many bytes.
+    /// Number of bytes after which payloads are truncated.
     pub cut: Option<u64>,
-    /// Payloads are not decoded.
+    /// Whether to return payloads as hex instead of decoding them.
     pub hex: bool,
-    /// Among brokers: a page ends after about so many bytes.
+    /// Approximate size limit of a page in bytes. Used only in requests between brokers.
     pub page_bytes: Option<u64>,
 }
 
 impl Query {
-    /// What is empty is not set, as a form sends it.
+    /// Parses query parameters. An empty value counts as unset, because HTML forms submit unfilled fields.
     pub(crate) fn parse(pairs: Vec<(String, String)>) -> Result<Query, String> {
         let mut query = Query::default();
         for (name, value) in pairs.into_iter().filter(|(_, value)| !value.is_empty()) {
@@ -80,7 +84,7 @@ impl Query {
                 "cut" => query.cut = number()?,
                 "pageBytes" => query.page_bytes = number()?,
                 "hex" => query.hex = flag()?,
-                // Brokers add it to their redirects.
+                // Brokers add this parameter to their redirects.
                 "authoritative" => {}
                 _ => {
                     let hint =
@@ -98,7 +102,7 @@ impl Query {
         Ok(query)
     }
 
-    /// `since` in ms since 1970.
+    /// Returns `since` in milliseconds since the Unix epoch.
     pub(crate) fn since_ms(&self, now_ms: u64) -> Result<Option<u64>, String> {
         let Some(text) = &self.since else { return Ok(None) };
         if let Ok(ago) = humantime::parse_duration(text) {
@@ -115,7 +119,7 @@ impl Query {
     }
 }
 
-/// As it stands behind the `?`.
+/// Formats the query as a URL query string, without the leading `?`.
 impl fmt::Display for Query {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let texts = [

@@ -1,4 +1,5 @@
-//! Looks through entries for one page of messages. A page has a bound of work and of size, and can end within a batch.
+//! Searches entries to fill one page of messages. A page is limited in both work and size, and may end in the
+//! middle of a batch.
 
 use std::borrow::Cow;
 
@@ -13,29 +14,31 @@ use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::opened::{Opened, Part, SchemaRef};
+use super::opened::{SchemaRef, UnpackedEntry, UnpackedMessage};
 use super::{Id, Message, Query};
 
-/// Bytes unpacked and decoded for a page.
+/// Maximum number of bytes that are decompressed and decoded for one page.
 const WORK_MAX: usize = 16 << 20;
 const MESSAGE_WORK: usize = 100;
 const PAGE_BYTES: usize = 512 << 10;
 const SCHEMAS_MAX: usize = 16;
-/// More than a message has, unless it was compressed. In hex it fits into one broker's answer to another.
+/// Maximum number of payload bytes shown per message. Only a compressed message can exceed it. Even in hex,
+/// this size fits into a response between brokers.
 const SHOWN_BYTES_MAX: usize = 6 << 20;
 
-/// `GET …/messages/page`.
+/// The response to `GET …/messages/page`: the matching messages of one partition and the position to continue
+/// from.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Page {
     pub(crate) messages: Vec<Message>,
-    /// The first message that was not looked at.
+    /// The id of the first message that was not examined.
     pub(crate) next: Id,
-    /// When the last one that was looked at was published, in ms since 1970.
+    /// Publish time of the last examined message, in milliseconds since the Unix epoch.
     pub(crate) reached_ms: u64,
     pub(crate) searched: u64,
     pub(crate) entries_left: u64,
-    /// Behind the last entry of the topic.
+    /// The position after the topic's last entry.
     pub(crate) end: Id,
 }
 
@@ -50,7 +53,7 @@ pub(crate) struct Search {
 struct Filter {
     query: Query,
     grep: Option<Finder<'static>>,
-    /// The key in both ways in which it can be stored.
+    /// Searchers for the wanted key in both of its stored forms: plain text and base64.
     key: Option<[Finder<'static>; 2]>,
 }
 
@@ -66,25 +69,25 @@ impl Search {
         Search { page, filter, codecs: vec![(None, Codec::default())], work: 0, page_bytes: 0 }
     }
 
-    /// Bytes of a page.
-    pub(crate) fn room(&self) -> usize {
+    /// Returns the size limit of a page in bytes.
+    pub(crate) fn page_bytes_max(&self) -> usize {
         self.filter.query.page_bytes.map_or(PAGE_BYTES, |bytes| (bytes as usize).clamp(1, PAGE_BYTES))
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.work >= WORK_MAX
-            || self.page_bytes >= self.room()
+            || self.page_bytes >= self.page_bytes_max()
             || self.codecs.len() > SCHEMAS_MAX
             || self.filter.query.limit.is_some_and(|limit| self.page.messages.len() as u64 >= limit)
     }
 
-    pub(crate) fn learn(&mut self, schema: SchemaRef, codec: Codec) {
+    pub(crate) fn add_codec(&mut self, schema: SchemaRef, codec: Codec) {
         self.codecs.push((Some(schema), codec));
     }
 
-    /// Takes the next entry; one that it has seen already is passed over. An error names a schema that it must
-    /// [learn](Self::learn) before it is given the entry again.
-    pub(crate) fn look(
+    /// Searches the next entry, skipping it if it was already searched. `Err` names a schema that the caller
+    /// must supply with [`Self::add_codec`] before passing the entry again.
+    pub(crate) fn search_entry(
         &mut self,
         position: Position,
         stored: &Bytes,
@@ -94,9 +97,9 @@ impl Search {
         if position < from.position || self.is_full() {
             return Ok(());
         }
-        let entry = Opened::new(stored);
+        let entry = UnpackedEntry::new(stored);
         let first = from.index.filter(|_| position == from.position && entry.count() > 1).unwrap_or(0);
-        // A marker is from a broker for brokers.
+        // Marker entries are internal to brokers and are never shown.
         let mut parts = entry.metadata.marker_type.is_none().then(|| entry.parts());
         if self.filter.rules_out(&entry) {
             self.page.searched += u64::from(entry.count().saturating_sub(first));
@@ -108,7 +111,7 @@ impl Search {
                 return Ok(());
             }
             if !is_acked(index) {
-                self.look_at(&entry, &part)?;
+                self.search_message(&entry, &part)?;
                 self.page.searched += 1;
             }
             self.page.reached_ms = entry.metadata.publish_time;
@@ -120,7 +123,7 @@ impl Search {
         Ok(())
     }
 
-    fn look_at(&mut self, entry: &Opened, part: &Part) -> Result<(), SchemaRef> {
+    fn search_message(&mut self, entry: &UnpackedEntry, part: &UnpackedMessage) -> Result<(), SchemaRef> {
         if !self.filter.has_key(part) {
             return Ok(());
         }
@@ -166,8 +169,9 @@ impl Search {
     }
 }
 
-/// A key of bytes is stored in base64; it is shown as text if it is one.
-fn key(part: &Part) -> Option<Cow<'_, str>> {
+/// Returns a message's key for display. A binary key is stored in base64 and is decoded if it is printable
+/// text.
+fn key(part: &UnpackedMessage) -> Option<Cow<'_, str>> {
     let stored = part.metadata.partition_key.as_deref()?;
     let text = || {
         String::from_utf8(decode_base64(stored.as_bytes())?.into())
@@ -178,8 +182,8 @@ fn key(part: &Part) -> Option<Cow<'_, str>> {
 }
 
 impl Filter {
-    /// Most batches need not be taken apart.
-    fn rules_out(&self, entry: &Opened) -> bool {
+    /// Returns whether a batch cannot contain the wanted key, which avoids unpacking most batches.
+    fn rules_out(&self, entry: &UnpackedEntry) -> bool {
         entry.count() > 1
             && self
                 .key
@@ -187,11 +191,11 @@ impl Filter {
                 .is_some_and(|forms| forms.iter().all(|form| form.find(&entry.payload).is_none()))
     }
 
-    fn has_key(&self, part: &Part) -> bool {
+    fn has_key(&self, part: &UnpackedMessage) -> bool {
         self.query.key.as_deref().is_none_or(|wanted| key(part).as_deref() == Some(wanted))
     }
 
-    fn has_text(&self, part: &Part, payload: &[u8]) -> bool {
+    fn has_text(&self, part: &UnpackedMessage, payload: &[u8]) -> bool {
         let Some(grep) = &self.grep else { return true };
         let is_in = |text: &str| grep.find(text.as_bytes()).is_some();
         grep.find(payload).is_some()
@@ -199,7 +203,7 @@ impl Filter {
             || part.metadata.properties.iter().any(|pair| is_in(&pair.value))
     }
 
-    fn has_values(&self, part: &Part, payload: &[u8]) -> bool {
+    fn has_values(&self, part: &UnpackedMessage, payload: &[u8]) -> bool {
         let mut conditions = self.query.conditions.iter().filter_map(|condition| condition.split_once('='));
         conditions
             .all(|(name, wanted)| part.property(name) == Some(wanted) || has_field(payload, name, wanted))
@@ -208,7 +212,7 @@ impl Filter {
 
 fn has_field(json: &[u8], path: &str, wanted: &str) -> bool {
     let Ok(json) = str::from_utf8(json) else { return false };
-    // Most payloads need not be parsed.
+    // A substring check avoids parsing most payloads.
     if json.len() > SHOWN_BYTES_MAX || !(json.contains(wanted) || json.contains('\\')) {
         return false;
     }
@@ -241,7 +245,7 @@ mod tests {
     fn page(query: Query, from: &str, stored: &Bytes) -> Page {
         let from: Id = from.parse().unwrap();
         let mut search = Search::new(query, from, from);
-        search.look(from.position, stored, |_| false).unwrap();
+        search.search_entry(from.position, stored, |_| false).unwrap();
         search.page
     }
 
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_claims_too_much_shows_what_it_has_and_says_so() {
+    fn a_batch_with_too_high_a_count_shows_its_messages_and_a_note() {
         let found = page(Query::default(), "1:0", &batch_of(&["a"], i32::MAX)).messages;
         assert_eq!(
             found.iter().map(|message| message.note.as_deref()).collect::<Vec<_>>(),

@@ -1,4 +1,4 @@
-//! Pages about the whole: overview, brokers and bookies, tenants.
+//! Renders the console's cluster-wide pages: the overview, brokers and bookies, and tenants.
 
 use axum::http::StatusCode;
 use magnetar_common::text::{count, size};
@@ -8,20 +8,20 @@ use serde_json::{Map, Value};
 use super::layout::Content;
 use super::parts::{USAGE, rate, table, tiles, topic_table, usage_cells};
 use super::topics::summary;
-use super::visit::Visit;
+use super::visit::PageRequest;
 use crate::survey::{Bookie, BookieState, Overview, Row};
 
 const TENANTS_MAX: usize = 100;
 const LEDGERS_SHOWN: usize = 50;
 
-pub(super) async fn overview(visit: Visit) -> Content {
+pub(super) async fn overview(visit: PageRequest) -> Content {
     let Overview { health, alerts, summary, .. } =
         visit.get("/admin/v2/broker-stats/overview?limit=10").await?;
     let total = summary.total;
     let figures = [
         ("Messages in/s", rate(total.msg_rate_in)),
         ("Messages out/s", rate(total.msg_rate_out)),
-        ("Backlog, entries", count(total.msg_backlog)),
+        ("Backlog (entries)", count(total.msg_backlog)),
         ("Stored", size(total.storage_size)),
         ("Topics", count(total.topics + summary.unmeasured)),
         ("Consumers", count(total.consumers)),
@@ -33,13 +33,13 @@ pub(super) async fn overview(visit: Visit) -> Content {
             @for alert in &alerts {
                 p.alert {
                     strong { (alert.what) ": " } (alert.advice) ". "
-                    @if let Some(topic) = &alert.topic { a href=(visit.link("topic", &[("topic", topic)])) { "Open it" } }
+                    @if let Some(topic) = &alert.topic { a href=(visit.link("topic", &[("topic", topic)])) { "Open topic" } }
                 }
             }
             (tiles(&figures))
             h2 { "Largest backlogs" }
             @if summary.topics.is_empty() {
-                p.empty { "No topic yet. Make one: " code { "magnetar client produce greetings -m hello" } }
+                p.empty { "No topics yet. Create one: " code { "magnetar client produce greetings -m hello" } }
             } @else {
                 (topic_table(&visit, &summary.topics, "topic"))
             }
@@ -47,14 +47,14 @@ pub(super) async fn overview(visit: Visit) -> Content {
     })
 }
 
-pub(super) async fn members(visit: Visit) -> Content {
+pub(super) async fn members(visit: PageRequest) -> Content {
     let Overview { summary, storage, .. } = visit.get("/admin/v2/broker-stats/overview?limit=0").await?;
     let ledgers = &storage.under_replicated_ledgers;
     let brokers = html! {
         @for broker in &summary.brokers {
             tr {
                 th scope="row" { (broker.id) }
-                td { span.state.good[broker.error.is_none()] { (broker.error.as_deref().unwrap_or("serves")) } }
+                td { span.state.good[broker.error.is_none()] { (broker.error.as_deref().unwrap_or("running")) } }
                 td { (broker.version) } td { (count(broker.usage.topics)) } (usage_cells(&broker.usage))
             }
         }
@@ -66,12 +66,12 @@ pub(super) async fn members(visit: Visit) -> Content {
             (table("Brokers", &[&["Broker", "State", "Version", "Topics"][..], &USAGE].concat(), brokers))
             h2 { "Bookies" }
             @if let Some(error) = &storage.error {
-                p.alert { "The metadata store fails: " (error) }
+                p.alert { "The metadata store is unavailable: " (error) }
             } @else {
                 (bookies(&storage.bookies))
                 h2 { "Under-replicated ledgers" }
                 p.state.good[ledgers.is_empty()] {
-                    @if ledgers.is_empty() { "No ledger is marked as lacking copies." }
+                    @if ledgers.is_empty() { "No ledger is marked as under-replicated." }
                     @for ledger in ledgers.iter().take(LEDGERS_SHOWN) { (ledger) " " }
                     @if ledgers.len() > LEDGERS_SHOWN { "and at least " (ledgers.len() - LEDGERS_SHOWN) " more" }
                 }
@@ -84,8 +84,8 @@ fn bookies(bookies: &[Bookie]) -> Markup {
     let word = |state| match state {
         BookieState::Writable => "writable",
         BookieState::ReadOnly => "read-only",
-        BookieState::Silent => "does not answer",
-        BookieState::Away => "away",
+        BookieState::Silent => "not responding",
+        BookieState::Away => "offline",
     };
     let rows = html! {
         @for bookie in bookies {
@@ -104,10 +104,10 @@ fn bookies(bookies: &[Bookie]) -> Markup {
     table("Bookies", &["Bookie", "State", "Disk used", "Free"], rows)
 }
 
-pub(super) async fn tenants(visit: Visit) -> Content {
+pub(super) async fn tenants(visit: PageRequest) -> Content {
     let mut tenants = summary(&visit, "limit=0").await?.tenants;
     if visit.parameter("in").is_none() {
-        // Only a superuser is told of those without topics.
+        // Tenants without topics are added from the tenant list, which only a superuser may read.
         let mut names: Vec<String> = visit.get("/admin/v2/tenants").await.unwrap_or_default();
         names.retain(|name| tenants.iter().all(|row| row.name != *name));
         tenants.extend(names.into_iter().map(|name| Row { name, usage: Default::default() }));
@@ -124,19 +124,19 @@ pub(super) async fn tenants(visit: Visit) -> Content {
     Ok(html! {
         h1 { "Tenants" @if let Some(scope) = visit.parameter("in") { small { " in " (scope) } } }
         (table("Tenants", &[&["Tenant", "Topics"][..], &USAGE, &["Throttled", "Limits"]].concat(), rows))
-        @if tenants.len() > TENANTS_MAX { p.muted { "These are the " (TENANTS_MAX) " that store most." } }
+        @if tenants.len() > TENANTS_MAX { p.muted { "Showing the " (TENANTS_MAX) " tenants that store the most data." } }
     })
 }
 
-async fn limits(visit: &Visit, tenant: &str) -> Markup {
+async fn limits(visit: &PageRequest, tenant: &str) -> Markup {
     let record = visit.get::<Map<String, Value>>(&format!("/admin/v2/resourcegroups/tenant:{tenant}")).await;
     html! {
         @match record {
             Ok(record) => @for (name, value) in record {
                 @if let Some(limit @ 1..) = value.as_u64() { div { span.muted { (name) } " " (count(limit)) } }
             },
-            Err(refusal) => span.muted title=(refusal.reason) {
-                @if refusal.status == StatusCode::NOT_FOUND { "none" } @else { "not shown" }
+            Err(page_error) => span.muted title=(page_error.reason) {
+                @if page_error.status == StatusCode::NOT_FOUND { "none" } @else { "not shown" }
             },
         }
     }

@@ -1,4 +1,4 @@
-//! The frame of every page, and what stands in place of one that is refused.
+//! Renders the frame that all console pages share, and the sign-in and error pages.
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -8,9 +8,9 @@ use axum::routing::{MethodRouter, get};
 use maud::{DOCTYPE, Markup, html};
 
 use super::parts::field;
-use super::visit::{Refusal, Visit};
+use super::visit::{PageError, PageRequest};
 
-pub(super) type Content = Result<Markup, Refusal>;
+pub(super) type Content = Result<Markup, PageError>;
 
 const SECTIONS: [(&str, &str); 5] = [
     ("", "Overview"),
@@ -22,19 +22,19 @@ const SECTIONS: [(&str, &str); 5] = [
 
 pub(super) fn page<F: Future<Output = Content> + Send + 'static>(
     section: &'static str,
-    content: fn(Visit) -> F,
+    content: fn(PageRequest) -> F,
 ) -> MethodRouter<Router> {
     get(move |State(rest), request: Request| async move {
-        let visit = Visit::new(rest, &request);
+        let visit = PageRequest::new(rest, &request);
         let (status, main) = match content(visit.clone()).await {
             Ok(main) => (StatusCode::OK, main),
-            Err(refusal) => (refusal.status, refused(&visit, &refusal)),
+            Err(page_error) => (page_error.status, error_page(&visit, &page_error)),
         };
         (status, Html(frame(&visit, section, main).into_string()))
     })
 }
 
-fn frame(visit: &Visit, section: &str, main: Markup) -> Markup {
+fn frame(visit: &PageRequest, section: &str, main: Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -47,7 +47,7 @@ fn frame(visit: &Visit, section: &str, main: Markup) -> Markup {
                 script type="module" src="/console/script.js" {}
             }
             body {
-                a.skip href="#main" { "Skip to the content" }
+                a.skip href="#main" { "Skip to main content" }
                 header {
                     strong { img src="/console/icon.svg" alt="" width="22" height="22"; "Magnetar" }
                     nav #sections aria-label="Sections" {
@@ -65,35 +65,37 @@ fn frame(visit: &Visit, section: &str, main: Markup) -> Markup {
     }
 }
 
-fn refused(visit: &Visit, refusal: &Refusal) -> Markup {
+fn error_page(visit: &PageRequest, page_error: &PageError) -> Markup {
     html! {
-        @match refusal.status {
+        @match page_error.status {
             StatusCode::UNAUTHORIZED => {
                 h1 { "Sign in" }
-                p #reason .muted { (refusal.reason) }
+                p #reason .muted { (page_error.reason) }
                 @if !visit.link.is_encrypted {
-                    p.alert { "This connection reaches the broker without TLS: others on the network can read what you enter." }
+                    p.alert { "This connection to the broker does not use TLS, so others on the network can read \
+                         what you enter." }
                 }
-                // The fields have no names: without the script nothing of them gets into an address.
+                // The inputs have no names, so that credentials never end up in the URL if the script is not
+                // running.
                 form #sign-in .fields {
-                    label { "User (empty for a token)" input #user autocomplete="username"; }
+                    label { "User name (leave empty for a token)" input #user autocomplete="username"; }
                     label { "Token or password" input #secret type="password" autocomplete="current-password" required; }
                     button { "Sign in" }
                 }
             }
             StatusCode::FORBIDDEN => {
-                h1 { "Not for this role" }
-                p #reason .alert { (refusal.reason) }
+                h1 { "Permission denied" }
+                p #reason .alert { (page_error.reason) }
                 form.fields action="/console/topics" {
                     (field(visit, "Your tenant or namespace", "in", "shop/orders")) button { "List its topics" }
                 }
                 form.fields action="/console/topic" {
-                    (field(visit, "Or one topic", "topic", "shop/orders/placed")) button { "Open it" }
+                    (field(visit, "Or a single topic", "topic", "shop/orders/placed")) button { "Open topic" }
                 }
             }
             _ => {
-                h1 { "This cannot be shown" }
-                p #reason .alert { (refusal.reason) }
+                h1 { "This page could not be loaded" }
+                p #reason .alert { (page_error.reason) }
             }
         }
     }

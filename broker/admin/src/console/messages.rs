@@ -1,4 +1,4 @@
-//! Lists of messages: searched, live, and dead.
+//! Renders the console's message lists: search results, the live view and dead letters.
 
 use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_message::schemas::Format;
@@ -8,36 +8,37 @@ use magnetar_common::topic_name::{TopicName, encode};
 use maud::{Markup, html};
 
 use super::layout::Content;
-use super::parts::{field, kept, time, topic_head};
-use super::visit::{Refusal, Visit};
+use super::parts::{field, hidden_fields, time, topic_head};
+use super::visit::{PageError, PageRequest};
 use crate::browse::{Message, Progress, Query};
 
 const ROWS: u64 = 50;
-/// Of the newest messages of all partitions together.
+/// Maximum number of messages fetched from all partitions together for the newest-first view.
 const NEWEST_MAX: u64 = 200;
 const PAYLOAD_BYTES: u64 = 600;
-/// Then a search shows what it has, and offers to go on.
+/// Time limit of a search. After it, the page shows the results so far and a link to continue.
 const SEARCH_SECONDS: u64 = 10;
 
-/// What the visitor has asked for.
-fn wanted(visit: &Visit) -> Result<Query, Refusal> {
+/// Parses the search filters from the page's query parameters.
+fn search_query(visit: &PageRequest) -> Result<Query, PageError> {
     let names = ["from", "since", "subscription", "key", "grep", "where"];
     Query::parse(
         visit.parameters.iter().filter(|(name, _)| names.contains(&name.as_str())).cloned().collect(),
     )
-    .map_err(Refusal::of_input)
+    .map_err(PageError::bad_request)
 }
 
 fn bounded(query: &Query, seconds: u64) -> Query {
     Query { limit: Some(ROWS), cut: Some(PAYLOAD_BYTES), seconds: Some(seconds), ..query.clone() }
 }
 
-/// Newest first. The limit is for what is published while the partitions are read.
+/// Returns a topic's newest messages, newest first. The query's limit bounds the messages that are published
+/// while the partitions are being read.
 async fn newest(
-    visit: &Visit,
+    visit: &PageRequest,
     topic: &TopicName,
     query: &Query,
-) -> Result<(Vec<Message>, Progress), Refusal> {
+) -> Result<(Vec<Message>, Progress), PageError> {
     let partitions = u64::from(visit.partitions(topic).await?.max(1));
     let last = (NEWEST_MAX / partitions).clamp(1, ROWS);
     let query = Query { last: Some(last), limit: Some(last * partitions), ..bounded(query, SEARCH_SECONDS) };
@@ -45,8 +46,14 @@ async fn newest(
     Ok((messages.into_iter().rev().take(ROWS as usize).collect(), end))
 }
 
-/// The same page, from where this one has ended.
-fn further(visit: &Visit, page: &str, topic: &TopicName, query: &Query, end: &Progress) -> String {
+/// Returns a link to the same page that continues where this search ended.
+fn continue_link(
+    visit: &PageRequest,
+    page: &str,
+    topic: &TopicName,
+    query: &Query,
+    end: &Progress,
+) -> String {
     format!(
         "{}&{}",
         visit.link(page, &[("topic", topic.as_str())]),
@@ -54,8 +61,8 @@ fn further(visit: &Visit, page: &str, topic: &TopicName, query: &Query, end: &Pr
     )
 }
 
-pub(super) async fn search(visit: Visit) -> Content {
-    let (topic, query) = (visit.topic()?, wanted(&visit)?);
+pub(super) async fn search(visit: PageRequest) -> Content {
+    let (topic, query) = (visit.topic()?, search_query(&visit)?);
     let is_search = query != Query::default();
     let (messages, end) = match is_search {
         true => visit.browse(&topic, &bounded(&query, SEARCH_SECONDS)).await?,
@@ -67,21 +74,22 @@ pub(super) async fn search(visit: Visit) -> Content {
             (filters(&visit)) (field(&visit, "Since", "since", "24h or 2026-01-31")) button { "Search" }
         }
         p.muted {
-            @if is_search { (messages.len()) " found among " (count(end.searched)) ", oldest first" } @else { "The newest first" }
+            @if is_search { (messages.len()) " matches among " (count(end.searched)) " messages, oldest first" } @else { "Newest first" }
             @if let Some(name) = &query.subscription { ", in the backlog of " (name) }
             ". Times are in UTC."
         }
-        @if messages.is_empty() && !is_search { p.empty { "No message is stored." } }
+        @if messages.is_empty() && !is_search { p.empty { "This topic has no stored messages." } }
         ol.messages { @for message in &messages { (item(&visit, &topic, message, None)) } }
         @if is_search && end.entries_left > 0 {
-            p { a href=(further(&visit, "messages", &topic, &query, &end)) { "Search on" } }
+            p { a href=(continue_link(&visit, "messages", &topic, &query, &end)) { "Continue searching" } }
         }
     })
 }
 
-/// The script asks for `data-next` again and again. What comes faster than a person reads is left out.
-pub(super) async fn live(visit: Visit) -> Content {
-    let (topic, query) = (visit.topic()?, wanted(&visit)?);
+/// Renders the live view, whose script repeatedly fetches the `data-next` URL. Messages are skipped if they
+/// arrive faster than a person can read them.
+pub(super) async fn live(visit: PageRequest) -> Content {
+    let (topic, query) = (visit.topic()?, search_query(&visit)?);
     let (mut messages, mut end) = (Vec::new(), Progress::default());
     if !query.from.is_empty() {
         (messages, end) = visit.browse(&topic, &bounded(&query, 1)).await?;
@@ -96,22 +104,23 @@ pub(super) async fn live(visit: Visit) -> Content {
         (topic_head(&visit, &topic, "live"))
         form.fields role="search" action="/console/live" { (filters(&visit)) button { "Filter" } }
         p.muted { "New messages appear at the top while Refresh is on. Times are in UTC." }
-        ol #live .messages data-next=(further(&visit, "live", &topic, &query, &end)) {
+        ol #live .messages data-next=(continue_link(&visit, "live", &topic, &query, &end)) {
             @for message in &newer { (item(&visit, &topic, message, None)) }
-            @if is_behind { li.muted { "Too many to show: some may be left out here. A filter narrows them down." } }
+            @if is_behind { li.muted { "Messages are arriving too fast, so some may be skipped here. Use a filter to narrow them \
+                 down." } }
             @for message in &messages { (item(&visit, &topic, message, None)) }
         }
     })
 }
 
-pub(super) async fn letters(visit: Visit) -> Content {
-    let (topic, mut query) = (visit.topic()?, wanted(&visit)?);
+pub(super) async fn letters(visit: PageRequest) -> Content {
+    let (topic, mut query) = (visit.topic()?, search_query(&visit)?);
     let mut names: Vec<String> = visit.get(&format!("{}/subscriptions", topic_path(&topic))).await?;
     names.retain(|name| !is_internal_cursor(name));
     let usual = names.iter().find(|name| *name == "dead-letters").or(names.first()).cloned();
     let none = || {
-        Refusal::of_input(format!(
-            "no subscription keeps the letters of {topic}; create one at the earliest message"
+        PageError::bad_request(format!(
+            "{topic} has no subscription that retains its dead letters; create one at the earliest message"
         ))
     };
     let name = query.subscription.take().or(usual).ok_or_else(none)?;
@@ -120,20 +129,20 @@ pub(super) async fn letters(visit: Visit) -> Content {
     Ok(html! {
         (topic_head(&visit, &topic, "letters"))
         p.muted {
-            "Waiting in the subscription " strong { (name) } ". Replayed, a letter reaches every subscription of its topic."
+            "Dead letters in the backlog of subscription " strong { (name) } ". A replayed message is delivered to every subscription of its original topic."
             @for other in names.iter().filter(|other| **other != name) {
                 " " a.chip href=(visit.link("letters", &[("topic", topic.as_str()), ("subscription", other)])) { (other) }
             }
         }
         @if messages.is_empty() {
-            p.empty { "No letter waits here." }
+            p.empty { "This subscription has no dead letters." }
         } @else {
             form #replay action=(replay_path(&topic, &name)) {
-                p.fields { button value="chosen" { "Replay the chosen" } button.quiet value="all" { "Replay all" } }
+                p.fields { button value="chosen" { "Replay selected" } button.quiet value="all" { "Replay all" } }
                 ol.messages { @for message in &messages { (item(&visit, &topic, message, Some(&name))) } }
             }
         }
-        @if end.entries_left > 0 { p { a href=(further(&visit, "letters", &topic, &query, &end)) { "More" } } }
+        @if end.entries_left > 0 { p { a href=(continue_link(&visit, "letters", &topic, &query, &end)) { "More" } } }
     })
 }
 
@@ -141,26 +150,32 @@ pub(super) fn replay_path(topic: &TopicName, subscription: &str) -> String {
     format!("{}/subscription/{}/replayDeadLetters", topic_path(topic), encode(subscription))
 }
 
-fn filters(visit: &Visit) -> Markup {
+fn filters(visit: &PageRequest) -> Markup {
     html! {
-        (kept(visit, &["topic", "subscription", "in"]))
+        (hidden_fields(visit, &["topic", "subscription", "in"]))
         (field(visit, "Key", "key", ""))
         (field(visit, "Contains", "grep", ""))
         (field(visit, "Property or field", "where", "region=eu"))
     }
 }
 
-/// `waits_in`: the subscription from which it can be replayed.
-pub(super) fn item(visit: &Visit, topic: &TopicName, message: &Message, waits_in: Option<&str>) -> Markup {
+/// Renders one message as a list item. `replay_from` is the subscription from which the message can be replayed,
+/// if any.
+pub(super) fn item(
+    visit: &PageRequest,
+    topic: &TopicName,
+    message: &Message,
+    replay_from: Option<&str>,
+) -> Markup {
     let id = message.id.to_string();
     let link = visit.link(
         "message",
-        &[("topic", topic.as_str()), ("id", &id), ("subscription", waits_in.unwrap_or_default())],
+        &[("topic", topic.as_str()), ("id", &id), ("subscription", replay_from.unwrap_or_default())],
     );
     html! {
         li {
             p.facts {
-                @if waits_in.is_some() { input type="checkbox" name="letter" value=(id) aria-label={ "Choose " (id) }; }
+                @if replay_from.is_some() { input type="checkbox" name="letter" value=(id) aria-label={ "Choose " (id) }; }
                 a href=(link) { (id) }
                 (time(&message.time))
                 @if let Some(key) = &message.key { strong { bdi { (key) } } }
@@ -171,7 +186,8 @@ pub(super) fn item(visit: &Visit, topic: &TopicName, message: &Message, waits_in
                 @if let Some(note) = &message.note { em { (note) } }
             }
             @if let Some(death) = message.death() { p.state { (death) } }
-            // A browser drops the first line end.
+            // Browsers drop the first newline in a `pre` element, so one is added to preserve the payload's
+            // own.
             pre { "\n" (message.payload) }
         }
     }

@@ -1,7 +1,8 @@
-//! The console: pages for a browser, on the HTTP port.
+//! Serves the web console on the broker's HTTP port.
 //!
-//! A page is made of what the admin REST answers to the visitor's own credentials. The console is given that router and nothing
-//! else of the broker, so it cannot show more than the visitor may see. It changes nothing itself: its script calls the REST.
+//! Each page is built from admin API responses obtained with the visitor's own credentials. The console has
+//! access only to that router, so it cannot show more than the visitor may see. It makes no changes itself;
+//! its script calls the REST API.
 
 mod cluster;
 mod layout;
@@ -23,10 +24,10 @@ use magnetar_common::net::Link;
 
 use layout::page;
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// The console's paths, and those of the REST.
+/// Returns a router that serves the console's paths and passes all other requests to `rest`.
 pub fn beside(rest: Router) -> Router {
     let file = |kind, text: &'static str| get(([(header::CONTENT_TYPE, kind)], text));
     Router::new()
@@ -36,7 +37,7 @@ pub fn beside(rest: Router) -> Router {
         .route("/console/cluster", page("Cluster", cluster::members))
         .route("/console/tenants", page("Tenants", cluster::tenants))
         .route("/console/topics", page("Topics", topics::all))
-        .route("/console/dead-letters", page("Dead letters", topics::of_dead_letters))
+        .route("/console/dead-letters", page("Dead letters", topics::dead_letter_topics))
         .route("/console/topic", page("Topics", topic::show))
         .route("/console/messages", page("Topics", messages::search))
         .route("/console/live", page("Topics", messages::live))
@@ -54,12 +55,13 @@ async fn protect(request: Request, next: Next) -> Response {
     let link = request.extensions().get::<Link>().cloned().unwrap_or_default();
     let mut response = next.run(request).await;
     let always = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CSP),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    // A stranger's time would end in the middle of one of its next requests.
+    // The connection is still unauthenticated, so its login deadline could otherwise close it in the middle
+    // of a later request.
     let headers =
         always.into_iter().chain((!link.admitted.is_given()).then_some((header::CONNECTION, "close")));
     response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));

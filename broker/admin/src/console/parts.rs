@@ -1,19 +1,19 @@
-//! What several pages are made of.
+//! Provides the HTML components that several console pages share.
 
 use magnetar_common::text::{age, count, size};
 use magnetar_common::topic_name::TopicName;
 use maud::{Markup, html};
 
-use super::visit::Visit;
+use super::visit::PageRequest;
 use crate::survey::{Row, Usage};
 
-/// With the value that the page was asked for with.
-pub(super) fn field(visit: &Visit, label: &str, name: &str, example: &str) -> Markup {
+/// Renders a labelled text input, prefilled with the request's parameter of the same name.
+pub(super) fn field(visit: &PageRequest, label: &str, name: &str, example: &str) -> Markup {
     html! { label { (label) input name=(name) value=[visit.parameter(name)] placeholder=(example); } }
 }
 
-/// Parameters that a form passes on.
-pub(super) fn kept(visit: &Visit, names: &[&str]) -> Markup {
+/// Renders hidden inputs that carry the named request parameters through a form submission.
+pub(super) fn hidden_fields(visit: &PageRequest, names: &[&str]) -> Markup {
     html! { @for name in names { input type="hidden" name=(name) value=[visit.parameter(name)]; } }
 }
 
@@ -25,7 +25,7 @@ pub(super) fn rate(per_second: f64) -> String {
     }
 }
 
-/// `2026-01-31 08:15:00` of what the REST prints.
+/// Renders an ISO 8601 timestamp from the REST API as `2026-01-31 08:15:00`.
 pub(super) fn time(iso: &str) -> Markup {
     html! { time datetime=(iso) title=(iso) { (iso.get(..19).unwrap_or(iso).replace('T', " ")) } }
 }
@@ -34,7 +34,7 @@ pub(super) fn tiles(figures: &[(&str, String)]) -> Markup {
     html! { dl.tiles { @for (name, value) in figures { div { dt { (name) } dd { (value) } } } } }
 }
 
-/// On a narrow screen it scrolls by itself, also by keyboard.
+/// Renders a table that scrolls horizontally on narrow screens and can be scrolled with the keyboard.
 pub(super) fn table(label: &str, columns: &[&str], rows: Markup) -> Markup {
     html! {
         div.scroll role="region" aria-label=(label) tabindex="0" {
@@ -55,8 +55,8 @@ pub(super) fn usage_cells(usage: &Usage) -> Markup {
     }
 }
 
-/// Each leads to `page`.
-pub(super) fn topic_table(visit: &Visit, rows: &[Row], page: &str) -> Markup {
+/// Renders a table of topics in which each name links to the console page `page`.
+pub(super) fn topic_table(visit: &PageRequest, rows: &[Row], page: &str) -> Markup {
     let rows = html! {
         @for Row { name, usage } in rows {
             tr {
@@ -74,8 +74,8 @@ pub(super) fn topic_table(visit: &Visit, rows: &[Row], page: &str) -> Markup {
     table("Topics", &[&["Topic"][..], &USAGE, &["Oldest", "Consumers"]].concat(), rows)
 }
 
-/// A topic's name, and the ways to look at it.
-pub(super) fn topic_head(visit: &Visit, topic: &TopicName, current: &str) -> Markup {
+/// Renders a topic's heading and the tabs for its views.
+pub(super) fn topic_head(visit: &PageRequest, topic: &TopicName, current: &str) -> Markup {
     let pages = [("topic", "Subscriptions"), ("messages", "Messages"), ("live", "Live")];
     let letters =
         (current == "letters" || topic.local().contains("-DLQ")).then_some(("letters", "Dead letters"));

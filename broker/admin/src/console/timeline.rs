@@ -1,4 +1,4 @@
-//! Draws a topic's entries as a line, and below it, on the same scale, how far each subscription has come.
+//! Draws a topic's entries as a timeline, with each subscription's progress below it on the same scale.
 
 use magnetar_broker_topic::Timeline;
 use magnetar_common::text::{age, count, size};
@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::parts::time;
 
-/// One entry among millions still shows.
+/// Minimum width of a drawn range, so that one entry among millions is still visible.
 const WIDTH_PERCENT_MIN: f64 = 0.3;
 
 pub(super) fn axis(line: &Timeline) -> Markup {
@@ -14,17 +14,17 @@ pub(super) fn axis(line: &Timeline) -> Markup {
         (Some(0), _) | (_, Some(0)) => "are deleted".to_owned(),
         (seconds, bytes) => {
             let most = bytes.map(|bytes| format!(", up to {}", size(bytes))).unwrap_or_default();
-            format!("stay for {}{most}", seconds.map_or("ever".into(), age))
+            format!("are retained for {}{most}", seconds.map_or("ever".into(), age))
         }
     };
     html! {
         @if line.entries > 0 {
             svg.lane aria-hidden="true" { (span(line, "stored", 0, line.entries)) }
             div.axis {
-                @for (name, at) in ["oldest kept", "middle", "newest"].iter().zip(&line.times) { span { (name) br; (time(at)) } }
+                @for (name, at) in ["oldest stored", "middle", "newest"].iter().zip(&line.times) { span { (name) br; (time(at)) } }
             }
         }
-        p.facts { span { (count(line.entries)) " entries; acknowledged ones " (retention) } span { "times in UTC" } }
+        p.facts { span { (count(line.entries)) " entries; acknowledged entries " (retention) } span { "times in UTC" } }
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn lane(line: &Timeline, subscription: &str) -> Markup {
             }
             @if read > lane.cursor {
                 span.given {
-                    "at consumers"
+                    "delivered, unacknowledged"
                     @if lane.delayed > 0 { ", or delayed: " (count(lane.delayed)) ", next at " (time(&lane.next_due)) }
                 }
             }

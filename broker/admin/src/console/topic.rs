@@ -1,4 +1,5 @@
-//! One topic: its figures, and each subscription with its place and why it gets what it gets.
+//! Renders the console's page for one topic: its statistics, and each subscription's position and delivery
+//! diagnosis.
 
 use std::cmp::Reverse;
 
@@ -12,15 +13,15 @@ use serde_json::Value;
 use super::layout::Content;
 use super::parts::{rate, tiles, topic_head};
 use super::timeline;
-use super::visit::Visit;
+use super::visit::PageRequest;
 use crate::KafkaGroup;
 
 const SUBSCRIPTIONS_MAX: usize = 50;
 const CONSUMERS_SHOWN: usize = 3;
-/// Subscriptions times partitions. A page that asks about more is not refreshed by itself.
+/// Maximum number of subscriptions times partitions for which the page refreshes automatically.
 const REFRESHED_MAX: usize = 200;
 
-pub(super) async fn show(visit: Visit) -> Content {
+pub(super) async fn show(visit: PageRequest) -> Content {
     let topic = visit.topic()?;
     let path = topic_path(&topic);
     let stats: Value = visit.get(&format!("{path}/stats?perPartition=false")).await?;
@@ -45,21 +46,22 @@ pub(super) async fn show(visit: Visit) -> Content {
         (topic_head(&visit, &topic, "topic"))
         div id=[is_refreshed.then_some("fresh")] {
             (tiles(&figures))
-            @if !is_refreshed { p.muted { "This page asks about too much to refresh itself; reload it." } }
+            @if !is_refreshed { p.muted { "This topic has too many partitions or subscriptions for automatic refresh; reload the \
+                 page to update it." } }
             section.card {
                 h2 { "Publishing" }
                 (publishing)
                 @if let Some(line) = &line { (timeline::axis(line)) }
                 @if partitions > 0 {
                     p {
-                        "The time line of partition"
+                        "Timeline of partition"
                         @for number in 0..partitions {
                             " " a.chip href=(visit.link("topic", &[("topic", topic.with_partition(number).as_str())])) { (number) }
                         }
                     }
                 }
             }
-            @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscription: messages are deleted unless a retention keeps them." } }
+            @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscriptions: messages are deleted unless a retention policy keeps them." } }
             @for (name, stats) in subscriptions.iter().take(SUBSCRIPTIONS_MAX) {
                 @let why = why(&visit, &format!("{path}/subscription/{}", encode(name))).await;
                 section.card {
@@ -74,7 +76,7 @@ pub(super) async fn show(visit: Visit) -> Content {
                 section.card {
                     h2 { (group.group) }
                     p.state.good[why.flowing] { (why.because) }
-                    p.facts { span { "lag " (count(group.lag)) } span { (group.state) } span { "of " (group.namespace) } }
+                    p.facts { span { "lag " (count(group.lag)) } span { (group.state) } span { "namespace " (group.namespace) } }
                 }
             }
             @if subscriptions.len() > SUBSCRIPTIONS_MAX {
@@ -84,10 +86,10 @@ pub(super) async fn show(visit: Visit) -> Content {
     })
 }
 
-async fn why(visit: &Visit, path: &str) -> Markup {
+async fn why(visit: &PageRequest, path: &str) -> Markup {
     match visit.get::<Why>(&format!("{path}/why")).await {
         Ok(why) => html! { p.state.good[why.flowing] { (why.because) } },
-        Err(refusal) => html! { p.muted { (refusal.reason) } },
+        Err(page_error) => html! { p.muted { (page_error.reason) } },
     }
 }
 

@@ -1,16 +1,16 @@
-//! Lists of topics.
+//! Renders the console's topic lists.
 
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::encode;
 use maud::html;
 
 use super::layout::Content;
-use super::parts::{field, kept, topic_table};
-use super::visit::{Refusal, Visit};
+use super::parts::{field, hidden_fields, topic_table};
+use super::visit::{PageError, PageRequest};
 use crate::survey::{Sort, Summary};
 
-/// Of the tenant or namespace that the visitor has chosen, or of the cluster.
-pub(super) async fn summary(visit: &Visit, query: &str) -> Result<Summary, Refusal> {
+/// Fetches the summary of the tenant or namespace that the visitor selected, or of the whole cluster.
+pub(super) async fn summary(visit: &PageRequest, query: &str) -> Result<Summary, PageError> {
     let of = match visit.parameter("in").map(|scope| (scope, scope.split_once('/'))) {
         None => "broker-stats".to_owned(),
         Some((tenant, None)) => format!("tenants/{}", encode(tenant)),
@@ -21,7 +21,7 @@ pub(super) async fn summary(visit: &Visit, query: &str) -> Result<Summary, Refus
     visit.get(&format!("/admin/v2/{of}/summary?{query}")).await
 }
 
-pub(super) async fn all(visit: Visit) -> Content {
+pub(super) async fn all(visit: PageRequest) -> Content {
     let (sort, text) =
         (visit.parameter("sort").unwrap_or("backlog"), visit.parameter("match").unwrap_or_default());
     let found = summary(&visit, &format!("limit=100&sort={}&match={}", encode(sort), encode(text))).await?;
@@ -30,7 +30,7 @@ pub(super) async fn all(visit: Visit) -> Content {
         form.fields role="search" action="/console/topics" {
             (field(&visit, "Name contains", "match", ""))
             (field(&visit, "Tenant or namespace", "in", "all"))
-            (kept(&visit, &["sort"]))
+            (hidden_fields(&visit, &["sort"]))
             button { "Filter" }
         }
         nav.tabs aria-label="Order" {
@@ -41,19 +41,19 @@ pub(super) async fn all(visit: Visit) -> Content {
         }
         div #fresh {
             @for broker in found.brokers.iter().filter(|broker| broker.error.is_some()) {
-                p.alert { "Broker " (broker.id) " does not answer: its topics are missing here." }
+                p.alert { "Broker " (broker.id) " is not responding, so its topics are not listed." }
             }
-            @if found.topics.is_empty() { p.empty { "No such topic." } } @else { (topic_table(&visit, &found.topics, "topic")) }
+            @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found.topics, "topic")) }
             p.muted {
                 (found.topics.len()) " of " (count(found.total.topics)) " topics, which store "
-                (size(found.total.storage_size)) ". A backlog counts entries: a batch is one."
-                @if found.unmeasured > 0 { " " (count(found.unmeasured)) " more are not measured yet." }
+                (size(found.total.storage_size)) ". Backlogs are counted in entries; a batch is one entry."
+                @if found.unmeasured > 0 { " " (count(found.unmeasured)) " more have not been measured yet." }
             }
         }
     })
 }
 
-pub(super) async fn of_dead_letters(visit: Visit) -> Content {
+pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
     let found = summary(&visit, "limit=100&match=-DLQ").await?;
     Ok(html! {
         h1 { "Dead letters" }
@@ -65,9 +65,9 @@ pub(super) async fn of_dead_letters(visit: Visit) -> Content {
             }
         }
         form.fields action="/console/letters" {
-            (field(&visit, "A dead-letter topic of another name", "topic", "shop/orders/failed"))
-            (kept(&visit, &["in"]))
-            button { "Open it" }
+            (field(&visit, "Dead-letter topic with another name", "topic", "shop/orders/failed"))
+            (hidden_fields(&visit, &["in"]))
+            button { "Open topic" }
         }
     })
 }

@@ -1,4 +1,5 @@
-//! One request for a page: its parameters, and the REST with the visitor's credentials.
+//! Represents a request for a console page: its query parameters, and access to the REST API with the
+//! visitor's credentials.
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -15,39 +16,39 @@ use tower::ServiceExt;
 use crate::HINTS;
 use crate::browse::{Line, Message, Progress, Query};
 
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone)]
-pub(super) struct Visit {
+pub(super) struct PageRequest {
     rest: Router,
     credentials: HeaderMap,
     pub(super) link: Link,
     pub(super) parameters: Vec<(String, String)>,
 }
 
-/// Why a page, or a part of it, cannot be shown.
-pub(super) struct Refusal {
+/// The HTTP status and reason for a page, or part of a page, that cannot be shown.
+pub(super) struct PageError {
     pub(super) status: StatusCode,
     pub(super) reason: String,
 }
 
-impl Refusal {
-    pub(super) fn of_input(reason: impl ToString) -> Self {
-        Refusal { status: StatusCode::BAD_REQUEST, reason: reason.to_string() }
+impl PageError {
+    pub(super) fn bad_request(reason: impl ToString) -> Self {
+        PageError { status: StatusCode::BAD_REQUEST, reason: reason.to_string() }
     }
 
-    fn of_answer(reason: impl ToString) -> Self {
-        Refusal { status: StatusCode::BAD_GATEWAY, reason: reason.to_string() }
+    fn bad_gateway(reason: impl ToString) -> Self {
+        PageError { status: StatusCode::BAD_GATEWAY, reason: reason.to_string() }
     }
 }
 
-impl Visit {
-    pub(super) fn new(rest: Router, request: &Request) -> Visit {
+impl PageRequest {
+    pub(super) fn new(rest: Router, request: &Request) -> PageRequest {
         let credentials = request
             .headers()
             .iter()
             .filter(|(name, _)| *name == header::AUTHORIZATION || *name == ORIGINAL_PRINCIPAL);
-        Visit {
+        PageRequest {
             rest,
             credentials: credentials.map(|(name, value)| (name.clone(), value.clone())).collect(),
             link: request.extensions().get().cloned().unwrap_or_default(),
@@ -55,7 +56,7 @@ impl Visit {
         }
     }
 
-    /// `None` also for a field that was left empty.
+    /// Returns a query parameter's value, or `None` if it is absent or empty.
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters
             .iter()
@@ -63,11 +64,11 @@ impl Visit {
             .map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn topic(&self) -> Result<TopicName, Refusal> {
-        self.parameter("topic").unwrap_or_default().parse().map_err(Refusal::of_input)
+    pub(super) fn topic(&self) -> Result<TopicName, PageError> {
+        self.parameter("topic").unwrap_or_default().parse().map_err(PageError::bad_request)
     }
 
-    /// A link to a page. It keeps the tenant or namespace that the visitor has chosen.
+    /// Builds a link to a console page that preserves the visitor's selected tenant or namespace.
     pub(super) fn link(&self, page: &str, parameters: &[(&str, &str)]) -> String {
         let all = parameters.iter().copied().chain(self.parameter("in").map(|scope| ("in", scope)));
         let pairs: Vec<_> = all
@@ -77,11 +78,11 @@ impl Visit {
         format!("/console/{page}{}{}", if pairs.is_empty() { "" } else { "?" }, pairs.join("&"))
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Refusal> {
-        serde_json::from_slice(&self.call(path).await?).map_err(Refusal::of_answer)
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, PageError> {
+        serde_json::from_slice(&self.call(path).await?).map_err(PageError::bad_gateway)
     }
 
-    pub(super) async fn partitions(&self, topic: &TopicName) -> Result<u32, Refusal> {
+    pub(super) async fn partitions(&self, topic: &TopicName) -> Result<u32, PageError> {
         let record: Value = self.get(&format!("{}/partitions", topic_path(topic))).await?;
         Ok(record["partitions"].as_u64().unwrap_or(0) as u32)
     }
@@ -90,37 +91,38 @@ impl Visit {
         &self,
         topic: &TopicName,
         query: &Query,
-    ) -> Result<(Vec<Message>, Progress), Refusal> {
+    ) -> Result<(Vec<Message>, Progress), PageError> {
         let (lines, mut messages) =
             (self.call(&format!("{}/messages?{query}", topic_path(topic))).await?, Vec::new());
         for line in serde_json::Deserializer::from_slice(&lines).into_iter() {
-            match line.map_err(Refusal::of_answer)? {
+            match line.map_err(PageError::bad_gateway)? {
                 Line::Message(message) => messages.push(message),
                 Line::Progress(_) => {}
                 Line::End(end) => return Ok((messages, end)),
-                Line::Error(reason) => return Err(Refusal::of_answer(reason)),
+                Line::Error(reason) => return Err(PageError::bad_gateway(reason)),
             }
         }
-        Err(Refusal::of_answer("the search was cut off; try again"))
+        Err(PageError::bad_gateway("the search ended unexpectedly; try again"))
     }
 
-    /// It names no host, so the REST follows its own redirects.
-    async fn call(&self, path: &str) -> Result<Bytes, Refusal> {
+    /// Sends an in-process GET request to the REST API. The request has no Host header, so the API follows
+    /// redirects to other brokers itself.
+    async fn call(&self, path: &str) -> Result<Bytes, PageError> {
         let request = Request::get(path).header(HINTS, "true").extension(self.link.clone());
-        let mut request = request.body(Body::empty()).map_err(Refusal::of_input)?;
+        let mut request = request.body(Body::empty()).map_err(PageError::bad_request)?;
         request.headers_mut().extend(self.credentials.clone());
         let Ok(answer) = self.rest.clone().oneshot(request).await;
         let status = answer.status();
-        let body = to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await;
+        let body = to_bytes(answer.into_body(), RESPONSE_BYTES_MAX).await;
         let body =
-            body.map_err(|error| Refusal::of_answer(format!("{error}; use the command line for this")))?;
+            body.map_err(|error| PageError::bad_gateway(format!("{error}; use the command line instead")))?;
         if status.is_success() {
             return Ok(body);
         }
-        let said: Value = serde_json::from_slice(&body).unwrap_or_default();
-        Err(Refusal {
+        let error_body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Err(PageError {
             status,
-            reason: said["reason"].as_str().map_or_else(|| status.to_string(), str::to_owned),
+            reason: error_body["reason"].as_str().map_or_else(|| status.to_string(), str::to_owned),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Publishes a changed copy of a stored message. The original stays.
+//! Publishes an edited copy of a stored message. The original is not changed.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -8,18 +8,20 @@ use magnetar_common::topic_name::TopicName;
 use serde_json::{Value, json};
 
 use super::Browser;
-use crate::browse::{Change, Id, Opened};
+use crate::browse::{Change, Id, UnpackedEntry};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{Body, Topic};
 use crate::targets;
-use crate::targets::Call;
+use crate::targets::OwnerRequest;
 
-/// The copy goes into the partition of its original: how keys are spread is up to each client.
+/// Publishes an edited copy to the same partition as the original, because the mapping from keys to
+/// partitions depends on the client.
 pub(super) async fn copy(browser: Browser, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
     browser.may_read(&topic, None).await?;
     let (service, change) = (&browser.service, body.json::<Change>()?);
     let topic = &partition_of(service, &topic, change.id).await?;
-    let call = Call { caller: &browser.caller, topic, rest: "messages/copy", body: Some(json!(change)) };
+    let call =
+        OwnerRequest { caller: &browser.caller, topic, rest: "messages/copy", body: Some(json!(change)) };
     let here = async {
         service.check_plaintext_allowed(topic).await?;
         let history = targets::load(service, topic).await?.history(None).await?;
@@ -34,7 +36,7 @@ pub(super) async fn copy(browser: Browser, Topic(topic): Topic, body: Body) -> A
     call.or(service, here).await.map(Json)
 }
 
-/// The topic itself, or the partition of it that the id names.
+/// Returns the partition that `id` names, or the topic itself if it is not partitioned.
 pub(crate) async fn partition_of(
     service: &BrokerService,
     topic: &TopicName,
@@ -44,18 +46,18 @@ pub(crate) async fn partition_of(
         (None, _) => Ok(topic.clone()),
         (Some(_), Some(partition)) => Ok(topic.with_partition(partition)),
         (Some(_), None) => Err(AdminError::precondition(format!(
-            "{topic} is partitioned, and {id} names no partition; write LEDGER:ENTRY:PARTITION"
+            "{topic} is partitioned, but {id} names no partition; write LEDGER:ENTRY:PARTITION"
         ))),
     }
 }
 
 pub(crate) fn missing(topic: &TopicName, id: Id) -> AdminError {
     AdminError::not_found(format!("message {id} of {topic}"))
-        .with_hint("`client browse` shows what is stored")
+        .with_hint("`client browse` lists the stored messages")
 }
 
 impl Browser {
-    /// An entry with the one message of `stored` that the change names.
+    /// Builds a new entry from the message in `stored` that `change` identifies, with the change applied.
     pub(crate) async fn changed(
         &self,
         topic: &TopicName,
@@ -64,7 +66,7 @@ impl Browser {
     ) -> AdminResult<Bytes> {
         let id = change.id;
         let open = move || {
-            let entry = Opened::new(&stored);
+            let entry = UnpackedEntry::new(&stored);
             let part = entry.parts().nth(id.index.unwrap_or(0) as usize)?;
             Some((entry, part))
         };
@@ -72,7 +74,7 @@ impl Browser {
         if id.index.is_none() && entry.count() > 1 {
             let first = Id { index: Some(0), ..id };
             return Err(AdminError::precondition(format!(
-                "{id} is a batch of {}; name one message, as in {first}",
+                "{id} is a batch of {} messages; name one message, as in {first}",
                 entry.count()
             )));
         }
@@ -85,7 +87,7 @@ impl Browser {
         match copy.len() <= self.service.config.max_message_bytes {
             true => Ok(copy),
             false => Err(AdminError::precondition(format!(
-                "uncompressed, {id} is too large for a message; use a client"
+                "{id} exceeds the maximum message size when uncompressed; publish it with a client library"
             ))),
         }
     }

@@ -1,4 +1,5 @@
-//! Merges the pages of partitions by publish time. Within a partition the stored order holds. No IO.
+//! Merges the pages of several partitions by publish time, preserving the stored order within each partition.
+//! This module does no I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -6,13 +7,15 @@ use magnetar_broker_topic::timestamp::iso8601;
 
 use crate::browse::{Id, Message, Page, Progress};
 
-/// Of the messages that wait for those of other partitions. What is beyond is read again.
+/// Maximum total size of the messages that are buffered for merging. Messages over the limit are dropped and
+/// read again later.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub(super) struct Merge {
     sources: Vec<Source>,
-    /// The sources that have more, by the time before which they have nothing; first those not read yet.
+    /// The unfinished sources, ordered by the earliest publish time that each can still produce. Sources that
+    /// have not been read yet (`None`) come first.
     turns: BTreeSet<(Option<String>, usize)>,
     searched: u64,
 }
@@ -20,17 +23,18 @@ pub(super) struct Merge {
 #[derive(Default)]
 struct Source {
     waiting: VecDeque<Message>,
-    /// `None` before its first page.
+    /// The position of the next page, or `None` before the first page is read.
     next: Option<Id>,
-    /// As its first page told: a search must end although producers go on.
+    /// The end of the partition at the time of its first page. The search stops there even if producers keep
+    /// publishing.
     end: Option<Id>,
     reached: String,
     entries_left: u64,
 }
 
 pub(super) enum Step {
-    Give(Message),
-    /// To be answered with [`Merge::on_page`].
+    Emit(Message),
+    /// A request to read a page of `source`. The caller passes the result to [`Merge::on_page`].
     Read {
         source: usize,
         from: Option<Id>,
@@ -39,19 +43,20 @@ pub(super) enum Step {
 }
 
 impl Merge {
-    /// Begins, or goes on behind the ends that were reached. There may be more sources than before.
+    /// Starts the merge, or continues it past the ends that were reached. The number of sources may have
+    /// grown.
     pub(super) fn begin(&mut self, sources: usize) {
         self.sources.resize_with(sources, Source::default);
         self.sources.iter_mut().for_each(|source| source.end = None);
         self.turns = (0..sources).map(|source| (None, source)).collect();
     }
 
-    /// Every source has been read once, so that the search can be taken up again.
+    /// Returns whether every source has been read at least once, so that a resume position exists for each.
     pub(super) fn has_begun(&self) -> bool {
         self.turns.first().is_none_or(|(time, _)| time.is_some())
     }
 
-    /// Bytes that may wait of one source.
+    /// Returns the number of bytes that may be buffered for one source.
     pub(super) fn share(&self) -> usize {
         WAITING_BYTES_MAX / self.sources.len()
     }
@@ -62,13 +67,13 @@ impl Merge {
             return Step::Read { source, from: self.sources[source].next };
         };
         self.queue(source);
-        Step::Give(message)
+        Step::Emit(message)
     }
 
     pub(super) fn on_page(&mut self, at: usize, mut page: Page) {
         let share = self.share();
         let mut reached = iso8601(page.reached_ms);
-        // A message beyond the share is kept only if it is the next to be given.
+        // A message that exceeds the source's share is kept only if it is the next one to be emitted.
         let is_next = page.messages.first().is_some_and(|first| {
             self.turns.first().is_none_or(|(time, _)| Some(&first.time) <= time.as_ref())
         });
@@ -111,8 +116,8 @@ impl Merge {
         Progress { searched: self.searched, entries_left, next: Vec::new() }
     }
 
-    /// Of each source the first message that was not given.
-    pub(super) fn places(&self) -> Vec<Id> {
+    /// Returns the id of the first message not yet emitted from each source.
+    pub(super) fn resume_positions(&self) -> Vec<Id> {
         self.sources
             .iter()
             .filter_map(|source| source.waiting.front().map(|first| first.id).or(source.next))
@@ -131,7 +136,8 @@ mod tests {
         format!("1:{entry}:{source}").parse().unwrap()
     }
 
-    /// Three messages from the given one on; every fifth is larger than a share.
+    /// Builds a page of up to three messages starting at `from`. Every fifth message exceeds a source's
+    /// buffer share.
     fn page(source: usize, times: &[u64], from: usize) -> Page {
         let to = times.len().min(from + 3);
         let message = |entry: usize| Message {
@@ -163,7 +169,7 @@ mod tests {
             merge.begin(times.len());
             for _ in 0..200 {
                 match merge.step() {
-                    Step::Give(message) => given.push(message.time),
+                    Step::Emit(message) => given.push(message.time),
                     Step::Read { source, from } => {
                         let from = from.map_or(0, |from| from.position.entry_id.0 as usize);
                         merge.on_page(source, page(source, &times[source], from));

@@ -1,7 +1,7 @@
-//! Browsing a topic's messages, and publishing changed copies. Pulsar does not have these paths.
+//! Serves message browsing and the publishing of edited copies. Pulsar does not have these paths.
 //!
-//! The owner of a topic answers one page at a time and remembers nothing, so a search goes on when the topic moves. Any broker
-//! merges the pages of all partitions into a stream.
+//! A topic's owner returns one page at a time and keeps no state, so a search continues when the topic moves
+//! to another broker. Any broker can merge the pages of all partitions into one stream.
 
 mod copy;
 mod merge;
@@ -24,7 +24,7 @@ pub(super) use copy::{missing, partition_of};
 use super::Routes;
 use super::error::{AdminError, AdminResult};
 use super::extract::Tenant;
-use super::routes::Need::{Consume, Produce};
+use super::routes::Requirement::{Consume, Produce};
 use super::routes::{get, post};
 use crate::browse::{Query, SchemaRef};
 
@@ -32,49 +32,54 @@ pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/messages", get(Consume, stream::messages))
 }
 
-/// For the topic's owner, as [`of_owner`].
+/// Returns the route for a page of messages. Like [`owner_routes`], it must be served by the topic's owner.
 pub(super) fn pages() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/messages/page", get(Consume, page::page))
 }
 
-pub(super) fn of_owner() -> Routes {
+pub(super) fn owner_routes() -> Routes {
     pages().route("/{tenant}/{namespace}/{topic}/messages/copy", post(Produce, copy::copy))
 }
 
-/// A caller who looks at messages, with one of its tenant's places for that.
+/// The context of a request that reads messages. It holds one of the tenant's permits for concurrent
+/// searches.
 pub(super) struct Browser {
     pub(super) service: Arc<BrokerService>,
     pub(super) caller: Caller,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl FromRequestParts<Arc<BrokerService>> for Browser {
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, service: &Arc<BrokerService>) -> AdminResult<Self> {
-        let _place = service.searches.admit(
+        let _permit = service.searches.admit(
             &parts.extract::<Tenant>().await?.0,
             parts.uri.path().rsplit('/').next().unwrap_or_default(),
         )?;
-        let caller =
-            parts.extensions.get().cloned().ok_or_else(|| AdminError::internal("a call without a caller"))?;
-        Ok(Browser { service: Arc::clone(service), caller, _place })
+        let caller = parts
+            .extensions
+            .get()
+            .cloned()
+            .ok_or_else(|| AdminError::internal("the request has no authenticated caller attached"))?;
+        Ok(Browser { service: Arc::clone(service), caller, _permit })
     }
 }
 
-struct Wanted(Query);
+struct SearchQuery(Query);
 
-impl<S: Send + Sync> FromRequestParts<S> for Wanted {
+impl<S: Send + Sync> FromRequestParts<S> for SearchQuery {
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
         let pairs = axum::extract::Query::try_from_uri(&parts.uri).map_err(|error| error.body_text());
-        pairs.and_then(|pairs| Query::parse(pairs.0)).map(Wanted).map_err(AdminError::bad_request)
+        pairs.and_then(|pairs| Query::parse(pairs.0)).map(SearchQuery).map_err(AdminError::bad_request)
     }
 }
 
 impl Browser {
-    /// Asked for each page: a grant may be taken back during a search.
+    /// Checks that the caller may consume from the topic. This is repeated for each page, because a
+    /// permission may be revoked during a search.
     async fn may_read(&self, topic: &TopicName, subscription: Option<String>) -> AdminResult<()> {
         let subscriptions = subscription.map_or(Subscriptions::None, Subscriptions::Named);
         Ok(self
@@ -84,7 +89,8 @@ impl Browser {
             .await?)
     }
 
-    /// A schema that is gone, or that the caller may not see, counts as none.
+    /// Returns the codec for a message's schema. Falls back to the schemaless codec if the schema was deleted
+    /// or the caller may not read it.
     async fn codec(&self, topic: &TopicName, schema: Option<&SchemaRef>) -> AdminResult<Codec> {
         let Some(SchemaRef { origin, version }) = schema else { return Ok(Codec::default()) };
         let Ok(topic) = origin.as_deref().map_or(Ok(topic.clone()), str::parse) else {

@@ -1,4 +1,4 @@
-//! One page of messages, at the owner of their topic.
+//! Reads one page of messages on the broker that owns the topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,32 +9,33 @@ use magnetar_broker_message::Entry;
 use magnetar_broker_topic::History;
 use magnetar_common::topic_name::TopicName;
 
-use super::{Browser, Wanted};
+use super::{Browser, SearchQuery};
 use crate::browse::{Id, Page, Query, Search};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::Topic;
 use crate::targets;
-use crate::targets::Call;
+use crate::targets::OwnerRequest;
 
-/// A page ends after about this time, however slow the bookies are.
+/// Approximate time limit for filling one page, regardless of how slow the bookies are.
 const PAGE_TIME: Duration = Duration::from_millis(250);
-/// Many pages are full after a few messages.
+/// Size of a page's first read. It is small because many pages are full after a few messages.
 const FIRST_READ_BYTES: usize = 64 << 10;
-/// Of the entries that are read to find the last messages.
+/// Maximum total size of the entries that are read to locate the last messages of a topic.
 const LAST_BYTES_MAX: usize = 256 << 20;
 
 pub(super) async fn page(
     browser: Browser,
     Topic(topic): Topic,
-    Wanted(query): Wanted,
+    SearchQuery(query): SearchQuery,
 ) -> AdminResult<Json<Page>> {
     browser.page_here(&topic, &query).await.map(Json)
 }
 
 impl Browser {
-    /// Of a topic or a partition, wherever it is served.
+    /// Returns one page of a topic or partition, from this broker or from the one that owns it.
     pub(super) async fn page(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {
-        let call = Call { caller: &self.caller, topic, rest: &format!("messages/page?{query}"), body: None };
+        let call =
+            OwnerRequest { caller: &self.caller, topic, rest: &format!("messages/page?{query}"), body: None };
         call.or(&self.service, self.page_here(topic, query)).await
     }
 
@@ -47,10 +48,10 @@ impl Browser {
         let end = Id { position: history.end(), partition: topic.partition(), index: None };
         let first = beginning(&history, query, end, clock.unix_ms()).await?;
         let (mut search, deadline) = (Search::new(query.clone(), first, end), clock.now() + PAGE_TIME);
-        let mut entries = history.read(first.position, search.room().min(FIRST_READ_BYTES)).await?;
+        let mut entries = history.read(first.position, search.page_bytes_max().min(FIRST_READ_BYTES)).await?;
         while let Some(last) = entries.last().map(|entry| entry.position) {
             let next = history.ledgers().next_valid(last);
-            // Only once the first entries have not filled the page are the next ones read meanwhile.
+            // Read-ahead starts only after the first read has failed to fill the page.
             let ahead =
                 OptionFuture::from((search.page.next != first).then(|| history.read(next, usize::MAX)));
             let (searched, ahead) =
@@ -70,7 +71,7 @@ impl Browser {
         Ok(search.page)
     }
 
-    /// Searches the entries until the page is full or its time is up.
+    /// Searches the entries until the page is full or the deadline passes.
     async fn search(
         &self,
         mut search: Search,
@@ -98,19 +99,23 @@ impl Browser {
     ) -> AdminResult<Search> {
         loop {
             let (history, entries) = (Arc::clone(history), Arc::clone(&entries));
-            let look = move || {
+            let search_entry = move || {
                 (
                     entries.iter().try_for_each(|entry| {
-                        search.look(entry.position, &entry.bytes, history.acknowledged(entry.position))
+                        search.search_entry(
+                            entry.position,
+                            &entry.bytes,
+                            history.acknowledged(entry.position),
+                        )
                     }),
                     search,
                 )
             };
-            let looked;
-            (looked, search) = self.compute(look).await?;
-            let Err(schema) = looked else { return Ok(search) };
+            let outcome;
+            (outcome, search) = self.compute(search_entry).await?;
+            let Err(schema) = outcome else { return Ok(search) };
             let codec = self.codec(topic, Some(&schema)).await?;
-            search.learn(schema, codec);
+            search.add_codec(schema, codec);
         }
     }
 }
@@ -133,7 +138,7 @@ async fn beginning(history: &History, query: &Query, end: Id, now_ms: u64) -> Ad
         bytes += entry.bytes.len();
         if bytes > LAST_BYTES_MAX {
             return Err(AdminError::bad_request(
-                "the last messages are too large; ask for fewer, or use since",
+                "the last messages are too large to locate; use a smaller value for last, or use since",
             ));
         }
         let messages = u64::from(entry.summary.num_messages.max(1));

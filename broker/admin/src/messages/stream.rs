@@ -1,4 +1,5 @@
-//! The messages of all partitions as one stream of JSON lines. It reads on only when its caller does.
+//! Streams the messages of all partitions as JSON lines. Further pages are read only as fast as the client
+//! consumes the response.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,25 +13,25 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use super::merge::{Merge, Step};
-use super::{Browser, Wanted, missing, partition_of};
+use super::{Browser, SearchQuery, missing, partition_of};
 use crate::browse::{Id, Line, Page, Progress, Query, Search};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::Topic;
 use crate::streaming::ErrorTrailer;
 use crate::targets;
 
-/// Between two looks for new messages, two tries, and two lines of progress.
-const PAUSE: Duration = Duration::from_millis(500);
-/// For a topic that moves, once the answer has begun.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Interval between polls for new messages, between retries, and between progress lines.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which transient errors, such as a topic moving, are retried once the response has started.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) async fn messages(
     browser: Browser,
     Topic(topic): Topic,
-    Wanted(mut query): Wanted,
+    SearchQuery(mut query): SearchQuery,
 ) -> AdminResult<Response> {
-    let partitions = targets::of_topic(&browser.service, &topic).await?;
+    let partitions = targets::expand(&browser.service, &topic).await?;
     let now = browser.service.clock.now();
     let mut others_since = None;
     if let [from] = query.from[..] {
@@ -59,16 +60,17 @@ pub(super) async fn messages(
         others_since,
         merge,
         began: now,
-        told: now,
-        patience: Duration::ZERO,
+        progress_sent_at: now,
+        retry_timeout: Duration::ZERO,
         is_over: false,
         is_found: false,
-        refusal: None,
+        not_found: None,
     };
-    // What goes wrong at once gets its status code.
+    // The first chunk is built before the response starts, so that an immediate failure gets a proper HTTP
+    // status.
     let mut first = Vec::new();
     lines.fill(&mut first).await?;
-    lines.patience = PATIENCE;
+    lines.retry_timeout = RETRY_TIMEOUT;
     let chunks = stream::iter([first]).chain(stream::unfold(lines, Lines::next)).map(Ok::<_, Infallible>);
     let content_type = [(header::CONTENT_TYPE, "application/x-ndjson")];
     Ok((content_type, Extension(ErrorTrailer(error_line)), Body::from_stream(chunks)).into_response())
@@ -84,20 +86,21 @@ struct Lines {
     browser: Browser,
     topic: TopicName,
     partitions: Vec<TopicName>,
-    /// Its limit counts down.
+    /// The search query. Its `limit` is decremented for each message that is sent.
     query: Query,
-    /// Where the partitions begin that `from` does not name.
+    /// The start time for the partitions that `from` does not name.
     others_since: Option<String>,
     merge: Merge,
     began: Duration,
-    /// When progress was told last.
-    told: Duration,
-    patience: Duration,
+    /// The time at which the last progress line was sent.
+    progress_sent_at: Duration,
+    retry_timeout: Duration,
     is_over: bool,
-    /// A partition has answered.
+    /// Whether at least one partition has returned a page.
     is_found: bool,
-    /// That of a partition without the subscription. It counts only if none has it.
-    refusal: Option<AdminError>,
+    /// The 404 from a partition that does not have the subscription. It is returned only if no partition has
+    /// it.
+    not_found: Option<AdminError>,
 }
 
 impl Lines {
@@ -116,28 +119,29 @@ impl Lines {
     async fn fill(&mut self, chunk: &mut Vec<u8>) -> AdminResult<()> {
         while !self.is_over && chunk.len() < CHUNK_BYTES {
             let now = self.browser.service.clock.now();
-            if now >= self.told + PAUSE && self.merge.has_begun() {
-                self.told = now;
+            if now >= self.progress_sent_at + POLL_INTERVAL && self.merge.has_begun() {
+                self.progress_sent_at = now;
                 self.write(&Line::Progress(self.merge.progress()), chunk);
                 break;
             }
             let is_late = self.query.seconds.is_some_and(|seconds| (now - self.began).as_secs() >= seconds);
             let is_done = (is_late || self.query.limit == Some(0)) && self.merge.has_begun();
             match if is_done { Step::End } else { self.merge.step() } {
-                Step::Give(message) => {
+                Step::Emit(message) => {
                     self.query.limit = self.query.limit.map(|left| left - 1);
                     self.write(&Line::Message(message), chunk);
                 }
                 Step::Read { source, from } => {
                     let page = self.read(&self.partitions[source].clone(), from).await?;
                     self.merge.on_page(source, page);
-                    if let Some(refusal) = self.refusal.take_if(|_| self.merge.has_begun() && !self.is_found)
+                    if let Some(not_found) =
+                        self.not_found.take_if(|_| self.merge.has_begun() && !self.is_found)
                     {
-                        return Err(refusal);
+                        return Err(not_found);
                     }
                 }
                 Step::End if is_done || !self.query.follow => self.write(
-                    &Line::End(Progress { next: self.merge.places(), ..self.merge.progress() }),
+                    &Line::End(Progress { next: self.merge.resume_positions(), ..self.merge.progress() }),
                     chunk,
                 ),
                 Step::End if !chunk.is_empty() => break,
@@ -148,10 +152,10 @@ impl Lines {
     }
 
     async fn follow(&mut self) -> AdminResult<()> {
-        self.browser.service.clock.sleep(PAUSE).await;
-        // Of a partition that is added meanwhile all messages are new.
+        self.browser.service.clock.sleep(POLL_INTERVAL).await;
+        // The start conditions are cleared, because all messages of a partition that is added later are new.
         (self.query.last, self.query.since, self.others_since) = (None, None, None);
-        match targets::of_topic(&self.browser.service, &self.topic).await {
+        match targets::expand(&self.browser.service, &self.topic).await {
             Ok(partitions) => self.partitions = partitions,
             // The known partitions are followed while the metadata store is unavailable.
             Err(error) if error.is_transient() => {}
@@ -169,7 +173,7 @@ impl Lines {
             index: None,
         };
         let empty = Search::new(Query::default(), start, start).page;
-        // Asking a partition that was never used would create it.
+        // Reading a partition that was never used would create it.
         if *partition != self.topic
             && next.is_none_or(|next| next == start)
             && !targets::is_used(service, partition).await?
@@ -183,14 +187,14 @@ impl Lines {
             None if query.from.is_empty() => query.since = query.since.or(self.others_since.clone()),
             None => {}
         }
-        let deadline = service.clock.now() + self.patience;
+        let deadline = service.clock.now() + self.retry_timeout;
         loop {
             match self.browser.page(partition, &query).await {
                 Err(error) if error.is_transient() && service.clock.now() < deadline => {
-                    service.clock.sleep(PAUSE).await
+                    service.clock.sleep(POLL_INTERVAL).await
                 }
                 Err(error) if error.is_not_found() && next.is_none_or(|next| next == start) => {
-                    self.refusal = Some(error);
+                    self.not_found = Some(error);
                     return Ok(empty);
                 }
                 page => {
@@ -203,7 +207,8 @@ impl Lines {
 
     fn write(&mut self, line: &Line, chunk: &mut Vec<u8>) {
         self.is_over = matches!(line, Line::End(_) | Line::Error(_));
-        serde_json::to_writer(&mut *chunk, line).expect("texts and numbers");
+        serde_json::to_writer(&mut *chunk, line)
+            .expect("a line contains only strings and numbers, so it always serializes");
         chunk.push(b'\n');
     }
 }

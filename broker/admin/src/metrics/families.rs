@@ -1,4 +1,4 @@
-//! Every metric of the broker: name, help, labels.
+//! Declares the broker's metrics with their names, help texts and labels.
 
 use std::sync::atomic::AtomicU64;
 
@@ -65,13 +65,13 @@ type TopicRates = Family<TopicLabels, Rate>;
 type Subscriptions = Family<SubscriptionLabels, Gauge>;
 type SubscriptionRates = Family<SubscriptionLabels, Rate>;
 
-/// Per second.
+/// A gauge that holds a per-second rate.
 type Rate = Gauge<f64, AtomicU64>;
 
 /// Declares the metrics and registers them under their names. A row is `field: type = "name", "help";`
 macro_rules! families {
     ($( $(#[$doc:meta])* $field:ident: $type:ty = $name:literal, $help:literal; )*) => {
-        /// A scrape's numbers.
+        /// The metric values of one scrape.
         #[derive(Default)]
         pub(super) struct Families {
             $( $(#[$doc])* $field: $type, )*
@@ -89,46 +89,47 @@ macro_rules! families {
 
 families! {
     connections: Family<ClusterLabels, Gauge> = "pulsar_active_connections", "Open client connections";
-    /// A counter in truth, but as one its name would end in "_total" twice.
-    connections_created: Family<ClusterLabels, Gauge> = "pulsar_connection_created_total_count", "Client connections accepted";
-    publish_buffer: Family<ClusterLabels, Gauge> = "magnetar_publish_buffer_bytes", "Bytes of messages received and not yet durable";
-    loaded: Family<ClusterLabels, Gauge> = "pulsar_broker_topics_count", "Topics in memory";
-    owned: Family<ClusterLabels, Gauge> = "magnetar_broker_owned_topics", "Topics, in memory or not";
-    all_storage: Family<ClusterLabels, Gauge> = "pulsar_broker_storage_size", "Bytes in ledgers, one copy";
-    all_backlog: Family<ClusterLabels, Gauge> = "pulsar_broker_msg_backlog", "Entries not acknowledged";
-    all_producers: Family<ClusterLabels, Gauge> = "pulsar_broker_producers_count", "Connected producers";
-    all_consumers: Family<ClusterLabels, Gauge> = "pulsar_broker_consumers_count", "Connected consumers";
-    all_rate_in: Family<ClusterLabels, Rate> = "pulsar_broker_rate_in", "Messages published per second";
-    all_rate_out: Family<ClusterLabels, Rate> = "pulsar_broker_rate_out", "Messages delivered per second";
-    throttled: Family<ClusterLabels, Gauge> = "magnetar_broker_throttled_topics", "Topics that wait for a rate";
-    over_quota: Family<ClusterLabels, Gauge> = "magnetar_broker_topics_over_quota", "Topics whose backlog keeps producers out";
-    backlog_age: Topics = "pulsar_storage_backlog_age_seconds", "Age of the oldest entry not acknowledged, about";
-    topics: Family<NamespaceLabels, Gauge> = "pulsar_topics_count", "Topics in memory of a namespace";
-    subscriptions: Topics = "pulsar_subscriptions_count", "Subscriptions";
-    producers: Topics = "pulsar_producers_count", "Connected producers";
-    consumers: Topics = "pulsar_consumers_count", "Connected consumers";
+    /// Total accepted connections. It is declared as a gauge because the encoder would append a second
+    /// "_total" to a counter's name.
+    connections_created: Family<ClusterLabels, Gauge> = "pulsar_connection_created_total_count", "Client connections accepted since the broker started";
+    publish_buffer: Family<ClusterLabels, Gauge> = "magnetar_publish_buffer_bytes", "Bytes of messages that were received but are not yet durable";
+    loaded: Family<ClusterLabels, Gauge> = "pulsar_broker_topics_count", "Topics loaded on this broker";
+    owned: Family<ClusterLabels, Gauge> = "magnetar_broker_owned_topics", "Topics owned by this broker, whether loaded or not";
+    all_storage: Family<ClusterLabels, Gauge> = "pulsar_broker_storage_size", "Bytes stored in the ledgers of this broker's topics, not counting replicas";
+    all_backlog: Family<ClusterLabels, Gauge> = "pulsar_broker_msg_backlog", "Unacknowledged entries over all subscriptions on this broker";
+    all_producers: Family<ClusterLabels, Gauge> = "pulsar_broker_producers_count", "Producers connected to this broker";
+    all_consumers: Family<ClusterLabels, Gauge> = "pulsar_broker_consumers_count", "Consumers connected to this broker";
+    all_rate_in: Family<ClusterLabels, Rate> = "pulsar_broker_rate_in", "Messages published per second on this broker";
+    all_rate_out: Family<ClusterLabels, Rate> = "pulsar_broker_rate_out", "Messages delivered per second by this broker";
+    throttled: Family<ClusterLabels, Gauge> = "magnetar_broker_throttled_topics", "Topics that are throttled by a rate limit";
+    over_quota: Family<ClusterLabels, Gauge> = "magnetar_broker_topics_over_quota", "Topics whose producers are blocked by a backlog quota";
+    backlog_age: Topics = "pulsar_storage_backlog_age_seconds", "Approximate age of the topic's oldest unacknowledged entry, in seconds";
+    topics: Family<NamespaceLabels, Gauge> = "pulsar_topics_count", "Loaded topics of the namespace";
+    subscriptions: Topics = "pulsar_subscriptions_count", "Subscriptions of the topic";
+    producers: Topics = "pulsar_producers_count", "Producers connected to the topic";
+    consumers: Topics = "pulsar_consumers_count", "Consumers connected to the topic";
     // The encoder adds "_total" to the names of counters.
-    messages_in: TopicCounters = "pulsar_in_messages", "Messages published";
-    bytes_in: TopicCounters = "pulsar_in_bytes", "Bytes published";
-    messages_out: TopicCounters = "pulsar_out_messages", "Messages delivered";
-    bytes_out: TopicCounters = "pulsar_out_bytes", "Bytes delivered";
+    messages_in: TopicCounters = "pulsar_in_messages", "Messages published to the topic";
+    bytes_in: TopicCounters = "pulsar_in_bytes", "Bytes published to the topic";
+    messages_out: TopicCounters = "pulsar_out_messages", "Messages delivered from the topic";
+    bytes_out: TopicCounters = "pulsar_out_bytes", "Bytes delivered from the topic";
     rate_in: TopicRates = "pulsar_rate_in", "Messages published per second";
     rate_out: TopicRates = "pulsar_rate_out", "Messages delivered per second";
     throughput_in: TopicRates = "pulsar_throughput_in", "Bytes published per second";
     throughput_out: TopicRates = "pulsar_throughput_out", "Bytes delivered per second";
-    storage_logical: Topics = "pulsar_storage_logical_size", "Bytes in ledgers, without replicas";
-    storage_backlog: Topics = "pulsar_storage_backlog_size", "Bytes the slowest subscription has not acknowledged";
-    storage: Topics = "pulsar_storage_size", "Bytes in ledgers, one copy";
-    backlog: Topics = "pulsar_msg_backlog", "Entries not acknowledged, over all subscriptions";
-    subscription_backlog: Subscriptions = "pulsar_subscription_back_log", "Entries not acknowledged";
-    subscription_unacked: Subscriptions = "pulsar_subscription_unacked_messages", "Messages delivered and not acknowledged";
-    subscription_delayed: Subscriptions = "pulsar_subscription_delayed", "Messages waiting for their time";
-    subscription_blocked: Subscriptions = "pulsar_subscription_blocked_on_unacked_messages", "1 while delivery waits for acknowledgements";
-    subscription_consumers: Subscriptions = "pulsar_subscription_consumers_count", "Connected consumers";
-    subscription_acked: Subscriptions = "pulsar_subscription_last_acked_timestamp", "When something was acknowledged last, ms since 1970";
+    storage_logical: Topics = "pulsar_storage_logical_size", "Bytes stored in the topic's ledgers, not counting replicas";
+    storage_backlog: Topics = "pulsar_storage_backlog_size", "Bytes that the topic's slowest subscription has not acknowledged";
+    storage: Topics = "pulsar_storage_size", "Bytes stored in the topic's ledgers, not counting replicas";
+    backlog: Topics = "pulsar_msg_backlog", "Unacknowledged entries over all subscriptions of the topic";
+    subscription_backlog: Subscriptions = "pulsar_subscription_back_log", "Unacknowledged entries of the subscription";
+    subscription_unacked: Subscriptions = "pulsar_subscription_unacked_messages", "Messages delivered to consumers but not yet acknowledged";
+    subscription_delayed: Subscriptions = "pulsar_subscription_delayed", "Delayed messages whose delivery time has not been reached";
+    subscription_blocked: Subscriptions = "pulsar_subscription_blocked_on_unacked_messages", "1 if delivery is blocked by the limit on unacknowledged messages, otherwise 0";
+    subscription_consumers: Subscriptions = "pulsar_subscription_consumers_count", "Consumers connected to the subscription";
+    subscription_acked: Subscriptions = "pulsar_subscription_last_acked_timestamp", "Time of the last acknowledgement, in milliseconds since the Unix epoch";
     subscription_rate_out: SubscriptionRates = "pulsar_subscription_msg_rate_out", "Messages delivered per second";
     subscription_throughput_out: SubscriptionRates = "pulsar_subscription_msg_throughput_out", "Bytes delivered per second";
-    subscription_rate_redeliver: SubscriptionRates = "pulsar_subscription_msg_rate_redeliver", "Messages delivered again per second";
+    subscription_rate_redeliver: SubscriptionRates = "pulsar_subscription_msg_rate_redeliver", "Messages redelivered per second";
 }
 
 fn number(value: u64) -> i64 {
@@ -163,7 +164,7 @@ impl Families {
             .set(number(usage.backlog_age_seconds));
     }
 
-    /// A topic of the summary: without its subscriptions.
+    /// Records a topic's metrics for `/metrics/summary`, without per-subscription metrics.
     pub(super) fn summarized(&self, cluster: &str, topic: &TopicName, usage: &Usage) {
         let labels = TopicLabels::new(cluster, topic);
         self.storage.get_or_create(&labels).set(number(usage.storage_size));
@@ -174,7 +175,7 @@ impl Families {
         self.age(cluster, topic, usage);
     }
 
-    /// A topic that is not in memory.
+    /// Records the last known metrics of a topic that is not loaded.
     pub(super) fn unloaded(&self, cluster: &str, topic: &TopicName, figures: &Figures) {
         let labels = TopicLabels::new(cluster, topic);
         self.subscriptions.get_or_create(&labels).set(count(figures.subscriptions.len()));

@@ -1,5 +1,5 @@
-//! Offsets of Kafka's topics and groups, under the names of kafka_exporter. Lag is the difference of two of them, which different
-//! brokers may tell.
+//! Exports the offsets of Kafka topics and groups under kafka_exporter's metric names. Lag is the difference
+//! between two of these metrics, which different brokers may report.
 
 use futures::future::OptionFuture;
 use magnetar_broker_core::service::BrokerService;
@@ -30,7 +30,7 @@ struct OffsetLabels {
     partition: i32,
 }
 
-/// Of the topics in memory, and of the groups that this broker coordinates.
+/// Registers the offset metrics of the loaded topics and of the groups that this broker coordinates.
 pub(super) async fn register(
     registry: &mut Registry,
     service: &BrokerService,
@@ -48,7 +48,7 @@ pub(super) async fn register(
     let (members, committed) =
         (Family::<GroupLabels, Gauge>::default(), Family::<OffsetLabels, Gauge>::default());
     let groups =
-        OptionFuture::from(service.groups_of("kafka").map(|groups| groups.in_memory(super::ANSWER_LIMIT)));
+        OptionFuture::from(service.groups_of("kafka").map(|groups| groups.in_memory(super::STATS_TIMEOUT)));
     for group in groups.await.unwrap_or_default() {
         let namespace = group.namespace.to_string();
         let consumergroup = group.name;
@@ -63,8 +63,16 @@ pub(super) async fn register(
         }
         members.get_or_create(&GroupLabels { namespace, consumergroup }).set(group.members as i64);
     }
-    registry.register("kafka_topic_partition_oldest_offset", "First offset that is stored", oldest);
-    registry.register("kafka_topic_partition_current_offset", "Next offset to be given", current);
-    registry.register("kafka_consumergroup_members", "Members of a group", members);
-    registry.register("kafka_consumergroup_current_offset", "Offset that a group has committed", committed);
+    registry.register("kafka_topic_partition_oldest_offset", "Oldest stored offset of the partition", oldest);
+    registry.register(
+        "kafka_topic_partition_current_offset",
+        "Offset that the partition's next record will get",
+        current,
+    );
+    registry.register("kafka_consumergroup_members", "Number of members of the consumer group", members);
+    registry.register(
+        "kafka_consumergroup_current_offset",
+        "Offset that the consumer group has committed for the partition",
+        committed,
+    );
 }

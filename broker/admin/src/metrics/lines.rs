@@ -1,8 +1,9 @@
-//! Parses a line of Prometheus's text format. No IO.
+//! Parses lines of the Prometheus text format.
 
 use std::collections::BTreeMap;
 
-/// A metric's name, labels and value; `None` for a comment and for what is no number.
+/// Parses a line into the metric's name, labels and value. Returns `None` for a comment or a value that is
+/// not a finite number.
 pub(crate) fn parse_line(line: &str) -> Option<(String, BTreeMap<String, String>, f64)> {
     if line.starts_with('#') {
         return None;
@@ -27,7 +28,7 @@ fn number(text: &str) -> Option<f64> {
     text.split_whitespace().next()?.parse().ok().filter(|value: &f64| value.is_finite())
 }
 
-/// A label's value, and where the text goes on behind its quotation mark.
+/// Unescapes a quoted label value. Returns the value and the offset after its closing quotation mark.
 fn text(quoted: &str) -> Option<(String, usize)> {
     let (mut value, mut chars) = (String::new(), quoted.char_indices());
     while let Some((at, char)) = chars.next() {

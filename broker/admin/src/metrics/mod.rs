@@ -1,8 +1,8 @@
-//! `/metrics`, in Prometheus's format, under Pulsar's names where the meaning is the same.
+//! Serves `/metrics` in the Prometheus format, using Pulsar's metric names where the meaning is the same.
 //!
-//! Called by the HTTP router. Everything is gathered from the topics when it is asked for, so that counting costs the
-//! hot path nothing; it must never load a topic or wait for a slow one. Of topics that are not in memory it tells the last
-//! figures: a backlog matters most when no consumer is there.
+//! All values are collected from the topics at scrape time, so metrics add no cost to the hot path. A scrape
+//! must never load a topic or wait for a slow one. Unloaded topics are reported with their last known values,
+//! because a backlog matters most when no consumer is connected.
 
 mod families;
 mod kafka;
@@ -27,23 +27,24 @@ pub(crate) use lines::parse_line;
 
 use crate::survey::{Sort, Usage, largest};
 
-/// Topics asked at the same time.
-const CONCURRENT: usize = 64;
-/// A topic that does not answer by then is left out of this scrape.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// Topics in the summary for each of backlog, size, rate and age.
-const SUMMARIZED: usize = 50;
+/// Number of topics whose stats are requested concurrently.
+const CONCURRENT_TOPICS: usize = 64;
+/// Timeout for one topic's stats. A slower topic is omitted from the scrape.
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of top topics in `/metrics/summary` for each sort key: backlog, size, rate and age.
+const SUMMARY_TOPICS_MAX: usize = 50;
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Response {
-    answer(exposition(&service).await)
+    response(exposition(&service).await)
 }
 
-/// `/metrics/summary`: the totals and the largest topics. Its size does not grow with the number of topics.
+/// Serves `/metrics/summary`: the totals and the largest topics. Its size does not grow with the number of
+/// topics.
 pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) -> Response {
     let Some(census) = service.census().await else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
     let own = Arc::clone(&service);
-    answer(
+    response(
         service
             .searches
             .counting
@@ -57,7 +58,7 @@ fn summary(service: &BrokerService, census: &Census) -> Result<String, std::fmt:
     let (mut registry, now_ms) = (Registry::default(), service.clock.unix_ms());
     let families = Families::register(&mut registry);
     families.broker(service, census.loaded, &total(census, now_ms));
-    for at in Sort::ALL.into_iter().flat_map(|(_, sort)| largest(census, sort, SUMMARIZED, now_ms)) {
+    for at in Sort::ALL.into_iter().flat_map(|(_, sort)| largest(census, sort, SUMMARY_TOPICS_MAX, now_ms)) {
         let (topic, gauges) = &census.topics[at];
         families.summarized(&service.config.cluster, topic, &Usage::of(gauges, now_ms));
     }
@@ -71,23 +72,23 @@ fn total(census: &Census, now_ms: u64) -> Usage {
     total
 }
 
-fn answer(text: Result<String, std::fmt::Error>) -> Response {
+fn response(text: Result<String, std::fmt::Error>) -> Response {
     match text {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
-/// The stats of these topics, without those that do not answer in time.
+/// Returns the stats of the given topics, omitting those that fail or time out.
 pub(crate) async fn stats_of(handles: Vec<Handle>) -> Vec<(TopicName, TopicStats)> {
     let answers = stream::iter(handles).map(|handle| async move {
-        let stats = tokio::time::timeout(ANSWER_LIMIT, handle.stats()).await.ok()?.ok()?;
+        let stats = tokio::time::timeout(STATS_TIMEOUT, handle.stats()).await.ok()?.ok()?;
         Some((handle.name().parse::<TopicName>().ok()?, stats))
     });
-    answers.buffer_unordered(CONCURRENT).filter_map(|answer| async move { answer }).collect().await
+    answers.buffer_unordered(CONCURRENT_TOPICS).filter_map(|response| async move { response }).collect().await
 }
 
-/// Every metric, as Prometheus reads it.
+/// Renders all metrics in the Prometheus text format.
 pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, std::fmt::Error> {
     let topics = stats_of(service.topics.loaded()).await;
     let mut registry = Registry::default();

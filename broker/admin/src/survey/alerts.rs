@@ -1,17 +1,18 @@
-//! What needs an operator's attention, each with its cause and cure. No IO.
+//! Derives alerts for operators from the cluster summary, each with its cause and a suggested fix. This
+//! module does no I/O.
 
 use magnetar_common::text::{age, count, size};
 use serde::{Deserialize, Serialize};
 
 use super::{Bookie, BookieState, Row, Storage, Summary};
 
-/// Before a bookie turns read-only.
+/// Disk usage in percent at which a bookie raises an alert, early enough to act before it becomes read-only.
 const FULL_PERCENT: u64 = 85;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Alert {
     pub what: String,
-    /// The cause, and what to do.
+    /// The cause of the problem and the suggested fix.
     pub advice: String,
     pub topic: Option<String>,
 }
@@ -26,70 +27,74 @@ pub(super) fn of(summary: &Summary, storage: &Storage) -> Vec<Alert> {
         storage
             .error
             .as_ref()
-            .map(|error| alert("The metadata store fails", format!("{error}; look at etcd"))),
+            .map(|error| alert("The metadata store is unavailable", format!("{error}; check etcd"))),
     );
     alerts.extend(storage.lack.as_ref().map(|lack| alert("Too few bookies are writable", lack)));
     for broker in &summary.brokers {
         let advice = broker
             .error
             .as_ref()
-            .map(|error| format!("{error}; its topics are missing here; look at its log"));
-        alerts.extend(advice.map(|advice| alert(format!("Broker {} does not answer", broker.id), advice)));
+            .map(|error| format!("{error}; its topics are missing from this summary; check its log"));
+        alerts.extend(advice.map(|advice| alert(format!("Broker {} is not responding", broker.id), advice)));
     }
-    alerts.extend(storage.bookies.iter().filter_map(of_bookie));
+    alerts.extend(storage.bookies.iter().filter_map(bookie_alert));
     if !storage.under_replicated_ledgers.is_empty() {
         alerts.push(alert(
-            "Ledgers lack copies",
-            "a bookie was lost; the others copy them if there are enough: `magnetar bookie under-replicated`",
+            "Some ledgers are under-replicated",
+            "a bookie was lost; the other bookies re-replicate its ledgers if enough of them are running; \
+             see `magnetar bookie under-replicated`",
         ));
     }
-    alerts
-        .extend(summary.troubled.iter().map(|row| Alert { topic: Some(row.name.clone()), ..of_topic(row) }));
+    alerts.extend(
+        summary.troubled.iter().map(|row| Alert { topic: Some(row.name.clone()), ..topic_alert(row) }),
+    );
     alerts
 }
 
-fn of_bookie(bookie: &Bookie) -> Option<Alert> {
+fn bookie_alert(bookie: &Bookie) -> Option<Alert> {
     let (id, free) = (&bookie.id, size(bookie.free_bytes));
     Some(match bookie.state {
         BookieState::Away => alert(
-            format!("Bookie {id} is away"),
-            "it is not registered; start it, or `magnetar bookie forget` it",
+            format!("Bookie {id} is offline"),
+            "it is not registered; start it, or remove it with `magnetar bookie forget`",
         ),
         BookieState::Silent => alert(
-            format!("Bookie {id} does not answer"),
-            "it is registered; look at its log, and at the network",
+            format!("Bookie {id} is not responding"),
+            "it is registered but unreachable; check its log and the network",
         ),
         BookieState::ReadOnly => alert(
             format!("Bookie {id} is read-only"),
-            format!("its disk is full ({free} free), or it is being drained; its log tells which"),
+            format!("its disk is full ({free} free), or it is being drained; check its log for the cause"),
         ),
         BookieState::Writable => {
             let percent = bookie.used_percent().filter(|percent| *percent >= FULL_PERCENT)?;
             alert(
                 format!("The disk of bookie {id} is {percent} % full"),
-                format!("{free} are free; sort the topics by size, or add space"),
+                format!("{free} are free; sort the topics by size to find data to delete, or add disk space"),
             )
         }
     })
 }
 
-fn of_topic(Row { name, usage }: &Row) -> Alert {
+fn topic_alert(Row { name, usage }: &Row) -> Alert {
     if usage.over_quota > 0 {
         alert(
-            format!("{name} takes no messages"),
-            "its backlog is over the quota; consume it, clear it, or raise the quota",
+            format!("{name} is not accepting messages"),
+            "its backlog exceeds the quota; consume or clear the backlog, or raise the quota",
         )
     } else if usage.throttled > 0 {
         alert(
-            format!("{name} waits for a rate"),
-            "a policy or a tenant's limit holds it; `magnetar admin brokers top` tells which",
+            format!("{name} is throttled"),
+            "a policy or a tenant's rate limit applies; `magnetar admin brokers top` shows which",
         )
     } else {
         let (entries, age) = (count(usage.msg_backlog), age(usage.backlog_age_seconds));
-        let (what, cure) = match name.contains("-DLQ") {
-            true => ("has dead letters", "look at them, and replay them"),
-            false => ("has a subscription without a consumer", "start one, or unsubscribe"),
+        let (what, fix) = match name.contains("-DLQ") {
+            true => ("has dead letters", "inspect and replay them"),
+            false => {
+                ("has a subscription without a consumer", "start a consumer, or delete the subscription")
+            }
         };
-        alert(format!("{name} {what}"), format!("{entries} entries wait, for up to {age}; {cure}"))
+        alert(format!("{name} {what}"), format!("{entries} entries are waiting, the oldest for {age}; {fix}"))
     }
 }

@@ -1,6 +1,8 @@
-//! The state of the whole cluster in an answer of bounded size: totals, the largest topics, bookies, and what needs attention.
+//! Summarizes the state of the whole cluster in a bounded response: totals, the largest topics, bookies and
+//! alerts.
 //!
-//! Called by the admin REST and the metrics; the REST's clients use the public types. It must never load a topic.
+//! The admin API and the metrics use this module, and API clients use its public types. It must never load a
+//! topic.
 
 mod alerts;
 mod storage;
@@ -12,14 +14,14 @@ pub use alerts::Alert;
 pub(crate) use storage::too_few_bookies;
 pub use storage::{Bookie, BookieState, Storage};
 pub use summary::{Broker, Row, Sort, Summary, Usage};
-pub(crate) use summary::{Choice, largest};
+pub(crate) use summary::{SummaryQuery, largest};
 
-/// `GET /admin/v2/broker-stats/overview`.
+/// The response to `GET /admin/v2/broker-stats/overview`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Overview {
-    /// One sentence.
+    /// A one-sentence summary of the cluster's health.
     pub health: String,
-    /// The gravest first.
+    /// The current alerts, most severe first.
     pub alerts: Vec<Alert>,
     pub summary: Summary,
     pub storage: Storage,
@@ -29,9 +31,10 @@ impl Overview {
     pub(crate) fn new(summary: Summary, storage: Storage) -> Overview {
         let alerts = alerts::of(&summary, &storage);
         let health = match &alerts[..] {
-            [] => "All is well: every broker and every bookie answers, and no topic is held up.".to_owned(),
+            [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."
+                .to_owned(),
             [only] => format!("{}.", only.what),
-            [first, more @ ..] => format!("{}, and {} more.", first.what, more.len()),
+            [first, more @ ..] => format!("{} (further alerts: {}).", first.what, more.len()),
         };
         Overview { health, alerts, summary, storage }
     }

@@ -1,4 +1,4 @@
-//! The bookies, their disks, and the ledgers that lack copies.
+//! Reports the state of the bookies, their disk usage, and the under-replicated ledgers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use magnetar_common::metadata::MetadataError;
 use magnetar_proto::bookkeeper::underreplication::{marks_path, parse_mark_path};
 use serde::{Deserialize, Serialize};
 
-/// For one bookie, and for the metadata store.
-const PATIENCE: Duration = Duration::from_secs(2);
-const AT_A_TIME: usize = 32;
+/// Timeout for querying one bookie, and for reading the metadata store.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const CONCURRENT_BOOKIES: usize = 32;
 const LEDGERS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Storage {
     pub bookies: Vec<Bookie>,
-    /// The first thousand.
+    /// The ids of the under-replicated ledgers, limited to the first 1,000.
     pub under_replicated_ledgers: Vec<u64>,
-    /// Why no ledger can be made, and what to do.
+    /// An explanation with advice if too few bookies are writable to create a ledger.
     pub lack: Option<String>,
-    /// Why the metadata store has told nothing of all this.
+    /// The error if the metadata store could not be read. The other fields are then empty.
     pub error: Option<String>,
 }
 
@@ -33,7 +33,7 @@ pub struct Storage {
 pub struct Bookie {
     pub id: String,
     pub state: BookieState,
-    /// Of the disks of its ledgers; both are 0 if it has not told.
+    /// Free space on the bookie's ledger disks. This and `total_bytes` are 0 if the bookie did not respond.
     pub free_bytes: u64,
     pub total_bytes: u64,
 }
@@ -43,9 +43,9 @@ pub struct Bookie {
 pub enum BookieState {
     Writable,
     ReadOnly,
-    /// Registered, and does not answer.
+    /// The bookie is registered but does not respond.
     Silent,
-    /// Known to the cluster, and not registered.
+    /// The bookie is known to the cluster but is not currently registered.
     Away,
 }
 
@@ -55,18 +55,19 @@ impl Bookie {
     }
 }
 
-/// What is missing for a new ledger, and what to do; `None` if nothing is.
+/// Returns an explanation with advice if fewer than `needed` bookies are writable, and `None` otherwise.
 pub(crate) fn too_few_bookies(bookies: &Bookies, needed: u32) -> Option<String> {
     let (writable, read_only) = (bookies.writable().count(), bookies.read_only().count());
     let advice = match read_only {
         0 => "start bookies",
-        _ => "free or add space on the disks of those that are read-only, or start others",
+        _ => "free or add disk space on the read-only bookies, or start more bookies",
     };
     (writable < needed as usize).then(|| format!("a ledger needs {needed} writable bookies and there are {writable} ({read_only} read-only); {advice}"))
 }
 
 impl Storage {
-    /// Asks the metadata store, and each registered bookie.
+    /// Reads the bookie registry and the under-replicated ledgers from the metadata store, and queries each
+    /// registered bookie for its disk space.
     pub(crate) async fn read(service: &BrokerService) -> Storage {
         let store = &service.metadata;
         let records = async {
@@ -77,11 +78,14 @@ impl Storage {
                 marks,
             ))
         };
-        let (registered, known, marks) = match tokio::time::timeout(PATIENCE, records).await {
+        let (registered, known, marks) = match tokio::time::timeout(QUERY_TIMEOUT, records).await {
             Ok(Ok(records)) => records,
             Ok(Err(error)) => return Storage { error: Some(error.to_string()), ..Storage::default() },
             Err(_) => {
-                return Storage { error: Some(format!("no answer in {PATIENCE:?}")), ..Storage::default() };
+                return Storage {
+                    error: Some(format!("no response within {QUERY_TIMEOUT:?}")),
+                    ..Storage::default()
+                };
             }
         };
         let mut all: BTreeMap<_, _> = known.into_iter().map(|id| (id, None)).collect();
@@ -97,8 +101,8 @@ impl Storage {
         );
         Storage {
             bookies: stream::iter(all)
-                .map(|(id, registration)| ask(service, id, registration))
-                .buffered(AT_A_TIME)
+                .map(|(id, registration)| query_bookie(service, id, registration))
+                .buffered(CONCURRENT_BOOKIES)
                 .collect()
                 .await,
             under_replicated_ledgers: marks
@@ -111,13 +115,17 @@ impl Storage {
     }
 }
 
-async fn ask(service: &BrokerService, id: String, registration: Option<(BookieState, String)>) -> Bookie {
-    let untold = Bookie { id, state: BookieState::Away, free_bytes: 0, total_bytes: 0 };
-    let (Some((state, address)), Some(ledgers)) = (registration, &service.ledgers) else { return untold };
-    match tokio::time::timeout(PATIENCE, ledgers.disk_space(&address)).await {
+async fn query_bookie(
+    service: &BrokerService,
+    id: String,
+    registration: Option<(BookieState, String)>,
+) -> Bookie {
+    let unknown = Bookie { id, state: BookieState::Away, free_bytes: 0, total_bytes: 0 };
+    let (Some((state, address)), Some(ledgers)) = (registration, &service.ledgers) else { return unknown };
+    match tokio::time::timeout(QUERY_TIMEOUT, ledgers.disk_space(&address)).await {
         Ok(Some(disk)) => {
-            Bookie { state, free_bytes: disk.free_bytes, total_bytes: disk.total_bytes, ..untold }
+            Bookie { state, free_bytes: disk.free_bytes, total_bytes: disk.total_bytes, ..unknown }
         }
-        _ => Bookie { state: BookieState::Silent, ..untold },
+        _ => Bookie { state: BookieState::Silent, ..unknown },
     }
 }

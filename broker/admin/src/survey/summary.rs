@@ -1,4 +1,5 @@
-//! Totals and the largest topics: of one broker's census, and of several brokers together. No IO.
+//! Computes totals and the largest topics from one broker's census, and merges the summaries of several
+//! brokers. This module does no I/O.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -9,22 +10,23 @@ use magnetar_broker_topic::Gauges;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
-/// A backlog of this age without a consumer is worth an alert.
-const FORSAKEN_SECONDS: u64 = 3_600;
+/// Backlog age in seconds at which a subscription without consumers raises an alert.
+const ABANDONED_BACKLOG_SECONDS: u64 = 3_600;
 const TROUBLED_MAX: usize = 10;
 const TENANTS_MAX: usize = 1_000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     pub total: Usage,
-    /// The largest, in order.
+    /// The top topics by the requested sort key, in descending order.
     pub topics: Vec<Row>,
-    /// Some of those that are over a quota, wait for a rate, or have an old backlog and no consumer.
+    /// Up to ten topics that are over their backlog quota, are throttled, or have an old backlog without a
+    /// consumer.
     pub troubled: Vec<Row>,
-    /// Those that store most.
+    /// The tenants that store the most data.
     pub tenants: Vec<Row>,
     pub brokers: Vec<Broker>,
-    /// Topics that are left out because their figures are not known yet.
+    /// Number of topics that are omitted because they have not been measured yet.
     pub unmeasured: u64,
 }
 
@@ -35,27 +37,27 @@ pub struct Row {
     pub usage: Usage,
 }
 
-/// Of one topic, or of many. A partition counts as a topic.
+/// The resource usage of one topic, or the sum over many. Each partition counts as a topic.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Usage {
     pub topics: u64,
-    /// Bytes of one copy.
+    /// Stored bytes, not counting replicas.
     pub storage_size: u64,
-    /// Entries, over all subscriptions.
+    /// Number of unacknowledged entries over all subscriptions.
     pub msg_backlog: u64,
-    /// Of the oldest of them, about.
+    /// Approximate age of the oldest unacknowledged entry, in seconds.
     pub backlog_age_seconds: u64,
     pub msg_rate_in: f64,
     pub msg_rate_out: f64,
     pub producers: u64,
     pub consumers: u64,
     pub subscriptions: u64,
-    /// Topics that wait for a rate.
+    /// Number of topics that are throttled by a rate limit.
     pub throttled: u64,
-    /// Topics whose backlog quota keeps producers out.
+    /// Number of topics whose producers are blocked by a backlog quota.
     pub over_quota: u64,
-    /// Topics whose oldest backlog has no consumer.
+    /// Number of topics whose oldest backlog belongs to a subscription without consumers.
     pub unconsumed: u64,
 }
 
@@ -64,10 +66,10 @@ pub struct Usage {
 pub struct Broker {
     pub id: String,
     pub version: String,
-    /// By its own clock, in ms since 1970.
+    /// The broker's own clock when it built its summary, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     pub usage: Usage,
-    /// Why its topics are missing here.
+    /// The error if the broker could not be queried. Its topics are then missing from the summary.
     pub error: Option<String>,
 }
 
@@ -79,12 +81,12 @@ pub enum Sort {
     Age,
 }
 
-/// Which topics count, and how many are listed.
+/// The filter, sort key and row limit of a summary.
 #[derive(Clone)]
-pub(crate) struct Choice {
+pub(crate) struct SummaryQuery {
     pub(crate) tenant: Option<String>,
     pub(crate) namespace: Option<String>,
-    /// A part of their names.
+    /// Text that a topic's name must contain; empty matches all topics.
     pub(crate) text: String,
     pub(crate) sort: Sort,
     pub(crate) limit: usize,
@@ -109,7 +111,7 @@ impl FromStr for Sort {
 
     fn from_str(text: &str) -> Result<Sort, String> {
         let found = Sort::ALL.into_iter().find(|(name, _)| *name == text).map(|(_, sort)| sort);
-        found.ok_or_else(|| format!("topics are not sorted by {text:?}; use backlog, size, rate or age"))
+        found.ok_or_else(|| format!("cannot sort topics by {text:?}; use backlog, size, rate or age"))
     }
 }
 
@@ -150,26 +152,28 @@ impl Usage {
         self.unconsumed += other.unconsumed;
     }
 
-    /// Greater is graver; 0 is none.
-    fn trouble(&self) -> u64 {
+    /// Returns the severity of the topic's problem. Higher is more severe, and 0 means no problem.
+    fn severity(&self) -> u64 {
         match self {
             Usage { over_quota: 1.., .. } => u64::MAX,
             Usage { throttled: 1.., .. } => u64::MAX - 1,
-            Usage { unconsumed: 1.., backlog_age_seconds: FORSAKEN_SECONDS.., .. } => self.msg_backlog,
+            Usage { unconsumed: 1.., backlog_age_seconds: ABANDONED_BACKLOG_SECONDS.., .. } => {
+                self.msg_backlog
+            }
             _ => 0,
         }
     }
 }
 
-impl Choice {
-    fn takes(&self, topic: &TopicName) -> bool {
+impl SummaryQuery {
+    fn includes(&self, topic: &TopicName) -> bool {
         self.tenant.as_ref().is_none_or(|tenant| tenant == topic.namespace().tenant())
             && self.namespace.as_ref().is_none_or(|namespace| namespace == topic.namespace().as_str())
             && (self.text.is_empty() || topic.as_str().contains(&self.text))
     }
 }
 
-/// Of the topics at these places in the census those with the greatest keys, in order.
+/// Takes (key, census index) pairs and returns the indexes of the `most` greatest keys, in descending order.
 fn greatest(keys: impl Iterator<Item = (u64, usize)>, most: usize) -> impl Iterator<Item = usize> {
     let mut kept = BinaryHeap::new();
     for item in keys.map(|(key, at)| (Reverse(key), at)) {
@@ -182,18 +186,18 @@ fn greatest(keys: impl Iterator<Item = (u64, usize)>, most: usize) -> impl Itera
     kept.into_sorted_vec().into_iter().map(|(_, at)| at)
 }
 
-/// The places in the census of its largest topics.
+/// Returns the census indexes of the top `most` topics by the given sort key.
 pub(crate) fn largest(census: &Census, sort: Sort, most: usize, now_ms: u64) -> impl Iterator<Item = usize> {
     greatest(census.topics.iter().map(move |(_, gauges)| sort.key(&Usage::of(gauges, now_ms))).zip(0..), most)
 }
 
 impl Summary {
-    /// Without `brokers`.
-    pub(crate) fn of(census: &Census, choice: &Choice, now_ms: u64) -> Summary {
+    /// Summarizes one broker's census. The caller fills in `brokers`.
+    pub(crate) fn of(census: &Census, query: &SummaryQuery, now_ms: u64) -> Summary {
         let usage = |at: usize| Usage::of(&census.topics[at].1, now_ms);
         let row = |at: usize| Row { name: census.topics[at].0.to_string(), usage: usage(at) };
         let chosen: Vec<usize> =
-            (0..census.topics.len()).filter(|at| choice.takes(&census.topics[*at].0)).collect();
+            (0..census.topics.len()).filter(|at| query.includes(&census.topics[*at].0)).collect();
         let (mut total, mut tenants) = (Usage::default(), vec![Usage::default(); census.tenants.len()]);
         for at in &chosen {
             tenants[census.tenant_of[*at]].add(&usage(*at));
@@ -201,28 +205,28 @@ impl Summary {
         tenants.iter().for_each(|usage| total.add(usage));
         let tenants =
             census.tenants.iter().map(|(name, number)| Row { name: name.clone(), usage: tenants[*number] });
-        let troubles =
-            chosen.iter().map(|at| (usage(*at).trouble(), *at)).filter(|(trouble, _)| *trouble > 0);
+        let severities =
+            chosen.iter().map(|at| (usage(*at).severity(), *at)).filter(|(severity, _)| *severity > 0);
         Summary {
             total,
-            topics: greatest(chosen.iter().map(|at| (choice.sort.key(&usage(*at)), *at)), choice.limit)
+            topics: greatest(chosen.iter().map(|at| (query.sort.key(&usage(*at)), *at)), query.limit)
                 .map(row)
                 .collect(),
-            troubled: greatest(troubles, TROUBLED_MAX).map(row).collect(),
+            troubled: greatest(severities, TROUBLED_MAX).map(row).collect(),
             tenants: tenants.filter(|row| row.usage.topics > 0).collect(),
             brokers: Vec::new(),
-            unmeasured: census.unmeasured.iter().filter(|topic| choice.takes(topic)).count() as u64,
+            unmeasured: census.unmeasured.iter().filter(|topic| query.includes(topic)).count() as u64,
         }
     }
 
-    pub(crate) fn merge(mut self, other: Summary, choice: &Choice) -> Summary {
+    pub(crate) fn merge(mut self, other: Summary, query: &SummaryQuery) -> Summary {
         self.total.add(&other.total);
         self.unmeasured += other.unmeasured;
         self.brokers.extend(other.brokers);
         self.brokers.sort_by(|a, b| a.id.cmp(&b.id));
         Summary {
-            topics: merged([self.topics, other.topics], choice.limit, |usage| choice.sort.key(usage)),
-            troubled: merged([self.troubled, other.troubled], TROUBLED_MAX, Usage::trouble),
+            topics: merged([self.topics, other.topics], query.limit, |usage| query.sort.key(usage)),
+            troubled: merged([self.troubled, other.troubled], TROUBLED_MAX, Usage::severity),
             tenants: merged([self.tenants, other.tenants], TENANTS_MAX, |usage| usage.storage_size),
             ..self
         }

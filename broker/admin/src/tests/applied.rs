@@ -1,4 +1,4 @@
-//! The defaults that tools read: applied policies and the runtime configuration.
+//! Tests the defaults that tools read: applied policies and the runtime configuration.
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ async fn set_setting(admin: &Admin, name: &str, value: &str) {
 
 /// Apache Pulsar 5.0.1 has a default for the same policies, in the same form.
 #[tokio::test]
-async fn a_policy_that_nobody_has_set_is_applied_with_the_brokers_default() {
+async fn an_unset_policy_is_applied_with_the_brokers_default() {
     let admin = Admin::start().await;
     let rate = json!({
         "dispatchThrottlingRateInMsg": 0, "dispatchThrottlingRateInByte": 0, "relativeToPublishRate": false, "ratePeriodInSecond": 1,

@@ -1,4 +1,4 @@
-//! A second request runs between the reads and the first write of another one.
+//! Tests races in which a second request runs between another request's reads and its first write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::Admin;
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
 
 /// A metadata store that can hold back its next write.
 struct Pausing {
@@ -24,11 +24,11 @@ struct Pausing {
 }
 
 impl MetadataStore for Pausing {
-    fn get<'a>(&'a self, key: &'a str) -> Answer<'a, Option<Value>> {
+    fn get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         self.store.get(key)
     }
 
-    fn children<'a>(&'a self, key: &'a str) -> Answer<'a, Vec<String>> {
+    fn children<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Vec<String>> {
         self.store.children(key)
     }
 
@@ -37,11 +37,11 @@ impl MetadataStore for Pausing {
         prefix: &'a str,
         after: Option<&'a str>,
         limit: usize,
-    ) -> Answer<'a, Vec<(String, Value)>> {
+    ) -> StoreFuture<'a, Vec<(String, Value)>> {
         self.store.scan(prefix, after, limit)
     }
 
-    fn transact(&self, ops: Vec<Op>) -> Answer<'_, Vec<Option<Version>>> {
+    fn transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
         Box::pin(async move {
             if self.is_armed.swap(false, Ordering::SeqCst) {
                 self.paused.notify_one();
@@ -51,7 +51,7 @@ impl MetadataStore for Pausing {
         })
     }
 
-    fn next_sequence<'a>(&'a self, parent: &'a str) -> Answer<'a, u64> {
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> StoreFuture<'a, u64> {
         self.store.next_sequence(parent)
     }
 
@@ -59,12 +59,12 @@ impl MetadataStore for Pausing {
         self.store.watch(prefix)
     }
 
-    fn grant_lease(&self, ttl: Duration) -> Answer<'_, Lease> {
+    fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {
         self.store.grant_lease(ttl)
     }
 }
 
-/// A method, a path below `/admin/v2/`, and a body.
+/// A test request: its method, its path relative to `/admin/v2/`, and its body.
 type Request<'a> = (&'a str, &'a str, serde_json::Value);
 
 struct Race {
@@ -91,7 +91,7 @@ impl Race {
         self.admin.get(&format!("/admin/v2/{path}")).await.json()
     }
 
-    /// Returns the statuses of both requests.
+    /// Runs `fast` while `slow` is paused before its first write, and returns the statuses of both.
     async fn run(&self, slow: Request<'_>, fast: Request<'_>) -> (u16, u16) {
         self.store.is_armed.store(true, Ordering::SeqCst);
         let overtake = async {

@@ -1,14 +1,14 @@
-// Fetches the console's pages with the visitor's credentials, keeps them fresh, and calls the REST for changes.
-// All markup comes from the broker. Credentials stay in this tab: without a cookie no other site can use them.
+// Fetches the console's pages with the visitor's credentials, refreshes them, and calls the REST API for changes.
+// All markup comes from the broker. Credentials stay in this tab's session storage; no cookie is set, so other sites cannot use them.
 
 const REFRESH_MS = 2000;
-const PATIENCE_MS = 15000;
+const REFRESH_TIMEOUT_MS = 15000;
 const LIVE_ROWS_MAX = 200;
 const CREDENTIALS = "magnetar-authorization";
 
 const byId = (id) => document.getElementById(id);
-const tell = (text) => (byId("notice").textContent = text);
-// Ends the requests of the page that was left.
+const showNotice = (text) => (byId("notice").textContent = text);
+// Aborts the previous page's requests on navigation.
 let visit = new AbortController();
 let isStale = false;
 
@@ -18,8 +18,8 @@ function call(url, options) {
 }
 
 async function load(url, signal = visit.signal) {
-  const answer = await call(url, { signal });
-  return new DOMParser().parseFromString(await answer.text(), "text/html");
+  const response = await call(url, { signal });
+  return new DOMParser().parseFromString(await response.text(), "text/html");
 }
 
 async function show(url, notice = "") {
@@ -28,28 +28,28 @@ async function show(url, notice = "") {
   byId("main").ariaBusy = "true";
   try {
     const page = await load(url);
-    if (!page.getElementById("main")) throw new Error("the answer is no page of the console");
+    if (!page.getElementById("main")) throw new Error("the response is not a console page");
     if (new URL(url, location).href !== location.href) history.pushState(null, "", url);
     for (const id of ["main", "sections"]) byId(id).replaceWith(page.getElementById(id));
     document.title = page.title;
     byId("sign-out").hidden = !sessionStorage.getItem(CREDENTIALS);
     byId("main").focus({ preventScroll: true });
     scrollTo(0, 0);
-    tell(notice);
+    showNotice(notice);
   } catch (error) {
     if (error.name === "AbortError") return;
     byId("main").ariaBusy = null;
-    tell(`${notice} The broker does not answer: ${error.message}`);
+    showNotice(`${notice} Cannot reach the broker: ${error.message}`);
   }
 }
 
-// A part is left alone while the keyboard is in it, or text is selected.
+// A section is not refreshed while it has keyboard focus or while text is selected.
 const isInUse = (part) => part.querySelector(":focus-visible") || !getSelection().isCollapsed;
 
 async function refresh() {
   const part = byId("live") ?? byId("fresh");
   if (!part || document.hidden || !byId("refresh").checked || isInUse(part)) return;
-  const signal = AbortSignal.any([visit.signal, AbortSignal.timeout(PATIENCE_MS)]);
+  const signal = AbortSignal.any([visit.signal, AbortSignal.timeout(REFRESH_TIMEOUT_MS)]);
   const page = await load(part.dataset.next ?? location.href, signal);
   const fresh = page.getElementById(part.id);
   if (!fresh) throw new Error(page.getElementById("reason")?.textContent ?? "reload the page");
@@ -62,7 +62,7 @@ async function refresh() {
     part.replaceWith(fresh);
     fresh.querySelectorAll(".scroll").forEach((table, at) => (table.scrollLeft = scrolled[at]));
   }
-  if (isStale) tell("");
+  if (isStale) showNotice("");
   isStale = false;
 }
 
@@ -70,7 +70,7 @@ async function keepFresh() {
   await refresh().catch((error) => {
     if (error.name === "AbortError") return;
     isStale = true;
-    tell(`This page is out of date: ${error.message}`);
+    showNotice(`This page is out of date: ${error.message}`);
   });
   setTimeout(keepFresh, REFRESH_MS);
 }
@@ -78,15 +78,15 @@ async function keepFresh() {
 async function change(form, body, next) {
   // A second click would publish twice.
   form.inert = true;
-  tell("Sending…");
+  showNotice("Sending…");
   try {
-    const answer = await call(form.action, { method: "POST", body: JSON.stringify(body) });
-    const { reason, id, entries, left } = await answer.json();
-    if (!answer.ok) return tell(reason);
-    const stay = left ? ` ${left} stay: they name no topic that you may publish to.` : "";
+    const response = await call(form.action, { method: "POST", body: JSON.stringify(body) });
+    const { reason, id, entries, left } = await response.json();
+    if (!response.ok) return showNotice(reason);
+    const stay = left ? ` ${left} were not replayed: they have no original topic, or you may not publish to it.` : "";
     await show(next, id ? `Published as ${id}.` : `Replayed ${entries}.${stay}`);
   } catch (error) {
-    tell(`No answer (${error.message}). Look whether it was done before you try again.`);
+    showNotice(`No response (${error.message}). Check whether the operation succeeded before you retry.`);
   } finally {
     form.inert = false;
   }
@@ -103,12 +103,12 @@ const forms = {
   replay(form, button) {
     const messages = new FormData(form).getAll("letter").map((id) => ({ id }));
     if (button.value === "all") {
-      if (confirm("Replay all letters of this subscription, also those on other pages?")) change(form, {}, location.href);
+      if (confirm("Replay all dead letters of this subscription, including those on other pages?")) change(form, {}, location.href);
     } else if (messages.length) change(form, { messages }, location.href);
-    else tell("Choose some letters first.");
+    else showNotice("Select at least one dead letter first.");
   },
 
-  // Only what was typed in is sent: a browser changes the line ends of a field.
+  // Only edited fields are sent, because browsers normalize the line endings of a field.
   edit(form) {
     const message = { id: form.dataset.id };
     for (const field of form.querySelectorAll("[data-changed]")) message[field.name] = field.value;
@@ -138,6 +138,6 @@ byId("sign-out").addEventListener("click", () => {
   location.reload();
 });
 
-// The browser has asked for this page without them.
+// The browser loaded this page without the stored credentials, so it is fetched again with them.
 if (sessionStorage.getItem(CREDENTIALS)) show(location.href);
 setTimeout(keepFresh, REFRESH_MS);
