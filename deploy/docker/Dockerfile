@@ -1,5 +1,5 @@
 # One image for every role: docker build -f deploy/docker/Dockerfile -t magnetar .
-# The build runs on the sources alone; the image holds the program, and a user who may not be root.
+# The build needs only the sources. The image contains the binary and runs it as a non-root user.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
@@ -11,9 +11,9 @@ COPY --from=build /src/target/dist/magnetar /usr/local/bin/magnetar
 USER magnetar
 WORKDIR /data
 VOLUME /data
-# Pulsar protocol, REST and metrics of a broker; BookKeeper protocol and HTTP of a bookie.
+# Broker: Pulsar protocol (6650), REST API and metrics (8080). Bookie: BookKeeper protocol (3181), HTTP (8000).
 EXPOSE 6650 8080 3181 8000
-# SIGTERM drains: bundles are handed over, journals flushed.
+# SIGTERM shuts down gracefully: brokers hand over their bundles, and bookies flush their journals.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["magnetar"]
 CMD ["standalone", "--data-dir", "/data", "--bind", "0.0.0.0"]

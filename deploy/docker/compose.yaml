@@ -1,8 +1,8 @@
 # Three etcd members, four bookies, two brokers: docker compose -f deploy/docker/compose.yaml up --build
-# Clients inside the network use pulsar://broker-1:6650,broker-2:6650; those on the host name the listener `host`.
+# Clients inside the network use pulsar://broker-1:6650,broker-2:6650; clients on the host select the listener `host`.
 name: magnetar
 
-# Without compaction etcd keeps every change for ever, and takes nothing more once its quota is used up.
+# Auto-compaction is required: otherwise etcd keeps every revision and rejects writes once its quota is used up.
 x-etcd: &etcd
   image: gcr.io/etcd-development/etcd:v3.5.21
   restart: unless-stopped
@@ -18,9 +18,9 @@ x-role: &role
     context: ../..
     dockerfile: deploy/docker/Dockerfile
   restart: unless-stopped
-  # A connection and a file of the store take one each.
+  # Each connection and each open storage file uses one file descriptor.
   ulimits: {nofile: 65536}
-  # Above what a role takes to stop in order.
+  # This is longer than the graceful shutdown of a broker or bookie.
   stop_grace_period: 30s
   depends_on:
     etcd-1: {condition: service_healthy}
@@ -58,7 +58,7 @@ services:
       --initial-cluster etcd-1=http://etcd-1:2380,etcd-2=http://etcd-2:2380,etcd-3=http://etcd-3:2380
     volumes: ["etcd-3:/data"]
 
-  # An entry has three copies: with the fourth bookie, new topics take messages while one is away.
+  # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down.
   bookie-1:
     <<: *role
     command: ["bookie", "--journal-dir", "/data/journal", "--ledger-dir", "/data/ledgers", "--advertise", "bookie-1"]

@@ -1,4 +1,4 @@
-# Bookies: stable names, a volume each for journal and ledgers, one disrupted at a time.
+# Runs the bookies with stable names and separate volumes for journal and ledgers. At most one is disrupted at a time.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,7 +6,7 @@ metadata:
   labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
 spec:
   clusterIP: None
-  # A bookie is found by its registration; it must be dialled before it says that it is ready.
+  # Brokers find a bookie through its registration, so its name must resolve before the pod is ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
   ports:
@@ -18,7 +18,7 @@ kind: PodDisruptionBudget
 metadata:
   name: magnetar-bookie
 spec:
-  # An entry has three copies and is acknowledged by two: the loss of one at a time stops no open topic.
+  # Each entry has three replicas and needs two acknowledgements, so losing one bookie does not stop an open topic.
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
@@ -30,8 +30,8 @@ metadata:
   labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
 spec:
   serviceName: magnetar-bookie
-  # An entry has three copies: with the fourth bookie, new topics take messages while one is away. Each needs a node of its own
-  # (see the affinity); on three nodes write 3, or updates wait for the fourth.
+  # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down. Each bookie
+  # needs its own node (see the affinity). With only three nodes, set this to 3, or rolling updates wait for the fourth pod.
   replicas: 4
   podManagementPolicy: Parallel
   selector:
@@ -64,7 +64,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Each member: who knows one address for all of them cannot leave a member that has lost the others.
+            # List every member: with one shared address, a client cannot fail over from a member that has lost quorum.
             - {name: MAGNETAR_BOOKIE_METADATA, value: "etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379"}
           ports:
             - {name: bookie, containerPort: 3181}

@@ -1,4 +1,4 @@
-# Brokers: no state of their own; stable names only because clients are sent to the one that serves their topic.
+# Runs the brokers. They are stateless, but need stable names because clients are redirected to their topic's broker.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,14 +6,14 @@ metadata:
   labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
 spec:
   clusterIP: None
-  # A broker tells the others its address when it registers: just before it is ready.
+  # A broker registers its address shortly before the pod is ready, so its name must already resolve.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
   ports:
     - {name: pulsar, port: 6650}
     - {name: http, port: 8080}
 ---
-# What clients put into their service URL: pulsar://magnetar:6650
+# Clients use this Service in their service URL: pulsar://magnetar:6650
 apiVersion: v1
 kind: Service
 metadata:
@@ -53,7 +53,7 @@ spec:
         prometheus.io/path: /metrics/
         prometheus.io/port: "8080"
     spec:
-      # Above the 20 s that handing over every bundle may take.
+      # This is longer than the 20 s that handing over all bundles may take.
       terminationGracePeriodSeconds: 30
       securityContext: {runAsNonRoot: true, runAsUser: 10000}
       affinity:
@@ -75,7 +75,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Each member: who knows one address for all of them cannot leave a member that has lost the others.
+            # List every member: with one shared address, a client cannot fail over from a member that has lost quorum.
             - {name: MAGNETAR_BROKER_METADATA, value: "etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379"}
           ports:
             - {name: pulsar, containerPort: 6650}

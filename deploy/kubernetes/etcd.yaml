@@ -1,4 +1,4 @@
-# Three etcd members. A cluster that runs an etcd already leaves this file out and changes the roles' METADATA variables.
+# Runs three etcd members. To use an existing etcd, omit this file and change the METADATA variables of brokers and bookies.
 apiVersion: v1
 kind: Service
 metadata:
@@ -6,7 +6,7 @@ metadata:
   labels: {app.kubernetes.io/name: etcd}
 spec:
   clusterIP: None
-  # Members find each other before any is ready.
+  # The members must resolve each other's names before any of them is ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: etcd}
   ports:
@@ -51,7 +51,7 @@ spec:
             - --initial-cluster=etcd-0=http://etcd-0.etcd:2380,etcd-1=http://etcd-1.etcd:2380,etcd-2=http://etcd-2.etcd:2380
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
-            # Of the volume below; the rest is for the log and for snapshots. A full quota stops every change.
+            # The quota is half of the volume below; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
             - --quota-backend-bytes=4294967296
           env:
             - name: POD_NAME
