@@ -59,7 +59,7 @@ async fn owned(
         return Err(AdminError::not_found(format!("a broker of cluster {name} at this address")));
     }
     let status = json!({ "broker_assignment": "shared", "is_controlled": false, "is_active": true });
-    let answer = |held: Vec<(NamespaceName, BundleRange)>| {
+    let response = |held: Vec<(NamespaceName, BundleRange)>| {
         let owned = held.iter().map(|(namespace, range)| (format!("{namespace}/{range}"), status.clone()));
         Ok(Json(Value::Object(owned.collect())).into_response())
     };
@@ -69,14 +69,14 @@ async fn owned(
             let bundles = targets::bundles(&service, &namespace).await?;
             all.extend(bundles.all().map(|range| (namespace.clone(), range)));
         }
-        return answer(all);
+        return response(all);
     };
     if broker != cluster.id() {
         let brokers = cluster.directory().now();
         let record = brokers.get(&broker).ok_or_else(|| AdminError::not_found(format!("broker {broker}")))?;
         return Ok(redirect(&record.addresses(), &uri, false));
     }
-    answer(cluster.held())
+    response(cluster.held())
 }
 
 async fn list_of_cluster(service: Service, InPath(cluster): InPath<String>) -> AdminResult<Json<Value>> {

@@ -99,11 +99,11 @@ pub(super) fn not_implemented(what: &str) -> AdminError {
 
 impl From<PeerAnswer> for AdminError {
     /// Converts another broker's error response, keeping its status and reason.
-    fn from(answer: PeerAnswer) -> Self {
-        let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let body: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
+    fn from(response: PeerAnswer) -> Self {
+        let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        let body: Option<serde_json::Value> = serde_json::from_slice(&response.body).ok();
         let reason = body.as_ref().and_then(|body| body["reason"].as_str()).map(str::to_owned);
-        Self::new(status, reason.unwrap_or_else(|| String::from_utf8_lossy(&answer.body).into_owned()))
+        Self::new(status, reason.unwrap_or_else(|| String::from_utf8_lossy(&response.body).into_owned()))
     }
 }
 
@@ -112,7 +112,7 @@ impl From<ChangeError> for AdminError {
         match error {
             ChangeError::Here(error) => error.into(),
             ChangeError::Unreachable(error) => error.into(),
-            ChangeError::Refused(answer) => answer.into(),
+            ChangeError::Refused(response) => response.into(),
             ChangeError::Stats(_) => Self::internal(error),
         }
     }

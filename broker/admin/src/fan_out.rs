@@ -40,17 +40,17 @@ pub(super) async fn to_partitions(
                 .map_err(AdminError::from)
         }
     };
-    let answers: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)
+    let responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)
         .map(call)
         .buffered(targets::TOPICS_AT_A_TIME)
         .try_collect()
         .await?;
     let already = |status: u16| matches!(status, 404 | 409);
-    let failed = answers.iter().find(|answer| answer.status >= 400 && !already(answer.status));
-    let done = answers.iter().find(|answer| answer.status < 300);
-    let answer = failed.or(done).or(answers.first());
-    let answer = answer.ok_or_else(|| AdminError::not_found(format!("a partition of {topic}")))?;
-    let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
+    let failed = responses.iter().find(|response| response.status >= 400 && !already(response.status));
+    let done = responses.iter().find(|response| response.status < 300);
+    let response = failed.or(done).or(responses.first());
+    let response = response.ok_or_else(|| AdminError::not_found(format!("a partition of {topic}")))?;
+    let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let json = [(axum::http::header::CONTENT_TYPE, "application/json")];
-    Ok((status, json, answer.body.clone()).into_response())
+    Ok((status, json, response.body.clone()).into_response())
 }

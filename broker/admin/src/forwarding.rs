@@ -73,18 +73,18 @@ pub(super) async fn forward(
         return AdminError::new(StatusCode::PAYLOAD_TOO_LARGE, reason).into_response();
     };
     let kept = head.clone();
-    let answer = next.run(Request::from_parts(head, Body::from(body.clone()))).await;
-    let to = answer.extensions().get::<Redirect>().map(|to| service.peers.url(&to.broker, &to.path));
+    let response = next.run(Request::from_parts(head, Body::from(body.clone()))).await;
+    let to = response.extensions().get::<Redirect>().map(|to| service.peers.url(&to.broker, &to.path));
     match to.filter(|url| service.may_follow(url)) {
         Some(url) => follow(&service, kept, body, url).await.into_response(),
-        None => keep_tls(answer, is_encrypted),
+        None => keep_tls(response, is_encrypted),
     }
 }
 
 /// Rewrites a redirect to use TLS if the request used TLS, because the client resends its credentials to the
 /// target. Returns 502 if the target has no TLS address.
-fn keep_tls(answer: Response, is_encrypted: bool) -> Response {
-    let Some(to) = answer.extensions().get::<Redirect>().filter(|_| is_encrypted) else { return answer };
+fn keep_tls(response: Response, is_encrypted: bool) -> Response {
+    let Some(to) = response.extensions().get::<Redirect>().filter(|_| is_encrypted) else { return response };
     match &to.broker.http_url_tls {
         Some(base) => to.clone().at(base),
         None => {
@@ -112,17 +112,17 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String
     let mut to = first;
     for _ in 0..REDIRECTS_MAX {
         let call = tokio::select! {
-            answer = call(service, &head, body.clone(), &to) => answer,
+            response = call(service, &head, body.clone(), &to) => response,
             () = service.clock.sleep(RESPONSE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         };
-        let answer = call.map_err(|error| {
+        let response = call.map_err(|error| {
             let broker = to.split('/').nth(2).unwrap_or_default();
             let reason = format!("cannot reach the responsible broker {broker}: {error}; retry the request");
             AdminError::new(StatusCode::BAD_GATEWAY, reason)
         })?;
-        match redirected(&answer).filter(|next| service.may_follow(next)) {
+        match redirected(&response).filter(|next| service.may_follow(next)) {
             Some(next) => to = next,
-            None => return Ok(answer),
+            None => return Ok(response),
         }
     }
     let reason = "too many redirects: the brokers do not agree on the owner yet; retry the request";

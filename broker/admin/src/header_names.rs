@@ -30,15 +30,15 @@ const HEAD: &[u8] = b"HTTP/1.1 204 No Content\r\n\
     X-Pulsar-PROPERTY:\r\n\r\n";
 
 /// Makes the server write the response's `X-Pulsar-*` header names in Pulsar's letter case.
-pub(super) async fn with_pulsar_case(mut answer: Response) -> Response {
+pub(super) async fn with_pulsar_case(mut response: Response) -> Response {
     static HEADER_CASE: OnceCell<Extensions> = OnceCell::const_new();
     match HEADER_CASE.get_or_try_init(read).await {
-        Ok(remembered) => answer.extensions_mut().extend(remembered.clone()),
+        Ok(remembered) => response.extensions_mut().extend(remembered.clone()),
         Err(error) => {
             tracing::warn!(%error, "could not prepare Pulsar's header name case; sending the names in lower case")
         }
     }
-    answer
+    response
 }
 
 async fn read() -> io::Result<Extensions> {
@@ -50,9 +50,9 @@ async fn read() -> io::Result<Extensions> {
         theirs.read_u8().await?;
         theirs.write_all(HEAD).await
     };
-    let (answer, answered) = tokio::join!(sender.send_request(Request::new(Body::empty())), answered);
+    let (response, answered) = tokio::join!(sender.send_request(Request::new(Body::empty())), answered);
     answered?;
-    Ok(answer.map_err(io::Error::other)?.into_parts().0.extensions)
+    Ok(response.map_err(io::Error::other)?.into_parts().0.extensions)
 }
 
 #[cfg(test)]
@@ -68,10 +68,10 @@ mod tests {
     async fn a_client_that_compares_the_case_of_names_finds_them() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let answer = || {
+        let response = || {
             with_pulsar_case([("x-pulsar-property", "{}"), ("x-pulsar-message-id", "1:2")].into_response())
         };
-        let router = Router::new().route("/", get(answer));
+        let router = Router::new().route("/", get(response));
         tokio::spawn(axum::serve(listener, router).into_future());
         let mut stream = TcpStream::connect(address).await.expect("a connection");
         stream.write_all(b"GET / HTTP/1.1\r\nHost: t\r\nConnection: close\r\n\r\n").await.expect("a request");

@@ -102,11 +102,11 @@ async fn groups(
         return Ok(groups);
     }
     for owner in other_brokers {
-        let answer = service
+        let response = service
             .call_broker(&owner, Method::GET, &format!("{}/kafkaGroups?local=true", topic_path(topic)), "")
             .await?;
         groups.extend(
-            answer
+            response
                 .json::<Vec<KafkaGroup>>()
                 .map_err(|reason| AdminError::new(StatusCode::BAD_GATEWAY, reason))?,
         );

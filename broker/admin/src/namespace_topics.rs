@@ -152,26 +152,26 @@ async fn at_owner(
     let names = match subscription {
         Some(name) => vec![name.to_owned()],
         None => {
-            let answer =
+            let response =
                 service.call_broker(&owner, Method::GET, &format!("{path}/subscriptions"), "").await?;
-            match answer.status {
-                200..300 => serde_json::from_slice(&answer.body).map_err(AdminError::internal)?,
+            match response.status {
+                200..300 => serde_json::from_slice(&response.body).map_err(AdminError::internal)?,
                 404 => return Ok(()),
-                _ => return Err(answer.into()),
+                _ => return Err(response.into()),
             }
         }
     };
     for name in names {
         let path = format!("{path}/subscription/{}", encode(&name));
-        let answer = match what {
+        let response = match what {
             Removal::Backlog => {
                 service.call_broker(&owner, Method::POST, &format!("{path}/skip_all"), "").await?
             }
             Removal::Subscription => service.call_broker(&owner, Method::DELETE, &path, "").await?,
         };
         // A missing topic or subscription (404) is not an error.
-        if !matches!(answer.status, 200..300 | 404) {
-            return Err(answer.into());
+        if !matches!(response.status, 200..300 | 404) {
+            return Err(response.into());
         }
     }
     Ok(())

@@ -154,16 +154,16 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
 }
 
 async fn peer_summary(service: &BrokerService, broker: BrokerRecord, path: &str) -> Summary {
-    let answer = match tokio::time::timeout(
+    let response = match tokio::time::timeout(
         PEER_TIMEOUT,
         service.peers.call(&broker.addresses(), Method::GET, path, ""),
     )
     .await
     {
-        Ok(answer) => answer.map_err(|error| error.to_string()).and_then(|answer| answer.json()),
+        Ok(response) => response.map_err(|error| error.to_string()).and_then(|response| response.json()),
         Err(_) => Err(format!("no response within {PEER_TIMEOUT:?}")),
     };
-    answer.unwrap_or_else(|error| Summary {
+    response.unwrap_or_else(|error| Summary {
         brokers: vec![Broker { id: broker.broker_id, error: Some(error), ..Broker::default() }],
         ..Summary::default()
     })

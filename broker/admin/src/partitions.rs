@@ -176,18 +176,18 @@ async fn query_partitions<T: Serialize>(
         if !targets::is_used(service, &name).await? {
             return Ok::<_, AdminError>(None);
         }
-        let answer = match service.remote_owner(&name).await? {
+        let response = match service.remote_owner(&name).await? {
             Some(owner) => targets::call_owner(service, &owner, Method::GET, &name, call).await?,
             None => {
-                let answer = ask(targets::load(service, &name).await?).await?;
-                serde_json::to_value(answer).map_err(AdminError::internal)?
+                let response = ask(targets::load(service, &name).await?).await?;
+                serde_json::to_value(response).map_err(AdminError::internal)?
             }
         };
-        Ok(Some((name.to_string(), answer)))
+        Ok(Some((name.to_string(), response)))
     };
     let names = (0..record.partitions).map(|partition| topic.with_partition(partition));
-    let answers: Vec<_> =
+    let responses: Vec<_> =
         stream::iter(names).map(one).buffered(targets::TOPICS_AT_A_TIME).try_collect().await?;
     let record = serde_json::to_value(record).map_err(AdminError::internal)?;
-    Ok((record, answers.into_iter().flatten().collect()))
+    Ok((record, responses.into_iter().flatten().collect()))
 }

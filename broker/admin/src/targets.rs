@@ -72,11 +72,11 @@ pub(super) async fn call_owner<T: DeserializeOwned>(
     call: &str,
 ) -> AdminResult<T> {
     let path = format!("{}/{call}", topic_path(topic));
-    let answer = service.call_broker(owner, method, &path, "").await?;
-    if !answer.is_success() {
-        return Err(answer.into());
+    let response = service.call_broker(owner, method, &path, "").await?;
+    if !response.is_success() {
+        return Err(response.into());
     }
-    serde_json::from_slice(&answer.body).map_err(AdminError::internal)
+    serde_json::from_slice(&response.body).map_err(AdminError::internal)
 }
 
 /// A request about one topic that is sent to the topic's owner on behalf of the original caller.
@@ -101,8 +101,12 @@ impl OwnerRequest<'_> {
         let (method, body) =
             self.body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
         let path = format!("{}/{}", topic_path(self.topic), self.rest);
-        let answer = service.call_broker_for(Some(self.caller), &owner, method, &path, body.into()).await?;
-        if answer.is_success() { answer.json().map_err(AdminError::internal) } else { Err(answer.into()) }
+        let response = service.call_broker_for(Some(self.caller), &owner, method, &path, body.into()).await?;
+        if response.is_success() {
+            response.json().map_err(AdminError::internal)
+        } else {
+            Err(response.into())
+        }
     }
 }
 

@@ -62,8 +62,10 @@ async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
 /// Fetches another broker's rows. If that fails, returns one row with the error.
 async fn peer_rows(service: &BrokerService, broker: BrokerRecord) -> Vec<Row> {
     let path = format!("/admin/v2/broker-stats/top?{THIS_BROKER}=true");
-    let answer = service.peers.call(&broker.addresses(), Method::GET, &path, "").await;
-    answer.map_err(|error| error.to_string()).and_then(|answer| answer.json()).unwrap_or_else(|reason| {
-        vec![Row { broker: broker.broker_id, throttled: format!("unknown: {reason}"), ..Row::default() }]
-    })
+    let response = service.peers.call(&broker.addresses(), Method::GET, &path, "").await;
+    response.map_err(|error| error.to_string()).and_then(|response| response.json()).unwrap_or_else(
+        |reason| {
+            vec![Row { broker: broker.broker_id, throttled: format!("unknown: {reason}"), ..Row::default() }]
+        },
+    )
 }

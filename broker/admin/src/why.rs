@@ -51,7 +51,7 @@ async fn diagnose_subscription(
         {
             kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error).map(Json)
         }
-        answer => answer.map(Json),
+        response => response.map(Json),
     }
 }
 
@@ -76,17 +76,17 @@ async fn why(
         let call = OwnerRequest { caller, topic: &topic, rest, body: None };
         (topic.local().to_owned(), call.or(service, diagnose_partition(service, &topic, subscription)).await)
     };
-    let mut answers: Vec<_> =
+    let mut responses: Vec<_> =
         stream::iter(partitions).map(ask).buffered(targets::TOPICS_AT_A_TIME).collect().await;
-    if answers.iter().all(|(_, answer)| answer.is_err()) {
-        return answers
+    if responses.iter().all(|(_, response)| response.is_err()) {
+        return responses
             .pop()
             .map_or_else(|| Ok(stalled("no client has used any partition yet")), |(_, error)| error);
     }
-    let answers = answers
+    let responses = responses
         .into_iter()
-        .map(|(name, answer)| (name, answer.unwrap_or_else(|error| stalled(error.to_string()))));
-    Ok(merged(&answers.collect::<Vec<_>>()))
+        .map(|(name, response)| (name, response.unwrap_or_else(|error| stalled(error.to_string()))));
+    Ok(merged(&responses.collect::<Vec<_>>()))
 }
 
 async fn diagnose_partition(
@@ -131,26 +131,26 @@ async fn bookie_shortage(service: &BrokerService, topic: &TopicName) -> Option<S
 
 /// Merges the partitions' diagnoses. The result gives the reason of the worst-affected partition, and its
 /// evidence lists the reasons of all.
-fn merged(answers: &[(String, Why)]) -> Why {
+fn merged(responses: &[(String, Why)]) -> Why {
     // An idle partition is not the cause of a problem while other partitions deliver messages.
-    let is_delivered = answers.iter().any(|(_, why)| number(why, "deliveredMessages") > 0);
+    let is_delivered = responses.iter().any(|(_, why)| number(why, "deliveredMessages") > 0);
     let is_unused =
         |why: &Why| why.because == Why::NO_PRODUCER || (is_delivered && why.because.starts_with(Why::LATE));
     let weight = |why: &Why| {
         let figures = ["backlogEntries", "deliveredMessages", "storedEntries"].map(|name| number(why, name));
         (!is_unused(why), !why.flowing, figures)
     };
-    let (name, worst) = answers
+    let (name, worst) = responses
         .iter()
         .rev()
         .max_by_key(|(_, why)| weight(why))
         .expect("at least one partition was diagnosed");
-    let because = match answers.iter().all(|(_, why)| why.because == worst.because) {
+    let because = match responses.iter().all(|(_, why)| why.because == worst.because) {
         true => format!("in each partition: {}", worst.because),
         false => format!("in {name}: {}", worst.because),
     };
     let all: Map<_, _> =
-        answers.iter().map(|(name, why)| (name.clone(), Value::from(&*why.because))).collect();
+        responses.iter().map(|(name, why)| (name.clone(), Value::from(&*why.because))).collect();
     Why { flowing: worst.flowing, because, evidence: json!({ "partitions": all }) }
 }
 

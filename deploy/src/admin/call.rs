@@ -68,8 +68,8 @@ impl Rest {
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let answer = serde_json::from_str(&self.text(path)?);
-        answer.with_context(|| {
+        let response = serde_json::from_str(&self.text(path)?);
+        response.with_context(|| {
             format!("the response from {} does not come from a Magnetar broker; check --admin-url", self.base)
         })
     }
@@ -98,11 +98,11 @@ impl Rest {
         let authorization = self.login.credentials().read()?.header();
         for _ in 0..=REDIRECTS_MAX {
             let agent = agent(&url, &self.login, overall_timeout)?;
-            let answer = call
+            let response = call
                 .send_to(&agent, &url, authorization.clone())
                 .map_err(|error| transport_error(&url, &error))?;
-            match (answer.status().as_u16(), answer.headers().get(header::LOCATION)) {
-                (200..=299, _) => return Ok(answer.into_body()),
+            match (response.status().as_u16(), response.headers().get(header::LOCATION)) {
+                (200..=299, _) => return Ok(response.into_body()),
                 (301 | 302 | 307 | 308, Some(location)) => {
                     let location = location.to_str()?;
                     ensure!(
@@ -111,7 +111,7 @@ impl Rest {
                     );
                     url = location.to_owned();
                 }
-                (status, _) => bail!("{}", error_message(status, &read(answer.into_body())?)),
+                (status, _) => bail!("{}", error_message(status, &read(response.into_body())?)),
             }
         }
         bail!("too many redirects: the brokers disagree about the owner; retry in a moment")

@@ -33,8 +33,8 @@ impl Request {
     /// Sends the request, follows redirects to the owning broker, and returns the text to print. Blocks, and
     /// does not retry.
     pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<String> {
-        let answer = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
-        Ok(output.text(&answer))
+        let response = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
+        Ok(output.text(&response))
     }
 }
 

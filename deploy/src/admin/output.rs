@@ -19,10 +19,12 @@ pub(crate) enum Output {
 impl Output {
     /// Formats a response body for printing. A body that is not JSON is returned unchanged, except for
     /// trailing whitespace.
-    pub(super) fn text(self, answer: &str) -> String {
-        let Ok(value) = serde_json::from_str::<Value>(answer) else { return answer.trim_end().to_owned() };
+    pub(super) fn text(self, response: &str) -> String {
+        let Ok(value) = serde_json::from_str::<Value>(response) else {
+            return response.trim_end().to_owned();
+        };
         match self {
-            Output::Json => serde_json::to_string_pretty(&value).unwrap_or_else(|_| answer.to_owned()),
+            Output::Json => serde_json::to_string_pretty(&value).unwrap_or_else(|_| response.to_owned()),
             Output::Table => {
                 Summary::deserialize(&value).map_or_else(|_| table(&value), |found| summary::table(&found))
             }
@@ -107,14 +109,14 @@ mod tests {
 
     #[test]
     fn answers_are_lines_columns_or_names_with_values() {
-        for (answer, expected) in [
+        for (response, expected) in [
             ("", ""),
             ("ok", "ok"),
             (r#"["a","b"]"#, "a\nb"),
             (r#"{"a":1,"bb":{"c":[1,2],"d":[{"e":null}]}}"#, "a          1\nbb.c       1,2\nbb.d[0].e  -"),
             (r#"[{"a":"x"},{"a":"yy","b":2}]"#, "A   B\nx\nyy  2"),
         ] {
-            assert_eq!(Output::Table.text(answer), expected, "{answer}");
+            assert_eq!(Output::Table.text(response), expected, "{response}");
         }
         assert_eq!(Output::Json.text(r#"{"a":1}"#), "{\n  \"a\": 1\n}");
     }

@@ -31,7 +31,7 @@ pub(crate) async fn run(args: Args, rest: Rest, output: Output) -> Result<()> {
     let path = format!("/admin/v2/broker-stats/overview?sort={}&limit={}", args.sort, args.limit);
     let draw = || {
         tokio::task::block_in_place(|| match output {
-            Output::Json => rest.text(&path).map(|answer| output.text(&answer)),
+            Output::Json => rest.text(&path).map(|response| output.text(&response)),
             Output::Table => rest.get(&path).map(screen),
         })
     };

@@ -101,14 +101,14 @@ impl Client {
         let mut authoritative = false;
         for _ in 0..lookup::REDIRECTS_MAX {
             let connection = self.connection(route.clone()).await?;
-            let answer = lookup::lookup(&connection, topic, authoritative, self.service.scheme).await?;
-            let broker = answer.broker.parse::<ServiceUrl>()?.address().to_owned();
-            route = if answer.through_proxy {
+            let response = lookup::lookup(&connection, topic, authoritative, self.service.scheme).await?;
+            let broker = response.broker.parse::<ServiceUrl>()?.address().to_owned();
+            route = if response.through_proxy {
                 Route { dial: self.service.address().to_owned(), proxied_broker: Some(broker) }
             } else {
                 Route { dial: broker, proxied_broker: None }
             };
-            if answer.is_final {
+            if response.is_final {
                 // Over QUIC each producer and consumer gets its own stream, which avoids head-of-line
                 // blocking between them.
                 return match self.service.scheme {
@@ -116,7 +116,7 @@ impl Client {
                     Scheme::Plain | Scheme::Tls => self.connection(route).await,
                 };
             }
-            authoritative = answer.authoritative;
+            authoritative = response.authoritative;
         }
         Err(ClientError::Protocol(format!("the lookup of {topic} was redirected too many times")))
     }

@@ -53,11 +53,11 @@ impl<T> Producer<T> {
                 ..Default::default()
             }))
         };
-        let Command::ProducerSuccess(answer) = connection.request(ask).await? else {
+        let Command::ProducerSuccess(response) = connection.request(ask).await? else {
             return Err(ClientError::Protocol("unexpected response type for a PRODUCER request".into()));
         };
-        let next_sequence_id = u64::try_from(answer.last_sequence_id() + 1).unwrap_or(0);
-        let batcher = Batcher::new(answer.producer_name, batching, next_sequence_id);
+        let next_sequence_id = u64::try_from(response.last_sequence_id() + 1).unwrap_or(0);
+        let batcher = Batcher::new(response.producer_name, batching, next_sequence_id);
         Ok(Self { connection, clock, id, batcher, in_flight: VecDeque::new(), outstanding: 0, events })
     }
 

@@ -6,12 +6,12 @@
 
 mod id;
 mod message;
-mod opened;
 mod query;
 mod search;
+mod unpacked;
 
 pub use id::Id;
 pub use message::{Change, Line, Message, Progress};
-pub(crate) use opened::{SchemaRef, UnpackedEntry};
 pub use query::Query;
 pub(crate) use search::{Page, Search};
+pub(crate) use unpacked::{SchemaRef, UnpackedEntry};

@@ -14,7 +14,7 @@ use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::opened::{SchemaRef, UnpackedEntry, UnpackedMessage};
+use super::unpacked::{SchemaRef, UnpackedEntry, UnpackedMessage};
 use super::{Id, Message, Query};
 
 /// Maximum number of bytes that are decompressed and decoded for one page.

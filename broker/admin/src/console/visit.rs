@@ -111,9 +111,9 @@ impl PageRequest {
         let request = Request::get(path).header(HINTS, "true").extension(self.link.clone());
         let mut request = request.body(Body::empty()).map_err(PageError::bad_request)?;
         request.headers_mut().extend(self.credentials.clone());
-        let Ok(answer) = self.rest.clone().oneshot(request).await;
-        let status = answer.status();
-        let body = to_bytes(answer.into_body(), RESPONSE_BYTES_MAX).await;
+        let Ok(response) = self.rest.clone().oneshot(request).await;
+        let status = response.status();
+        let body = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await;
         let body =
             body.map_err(|error| PageError::bad_gateway(format!("{error}; use the command line instead")))?;
         if status.is_success() {

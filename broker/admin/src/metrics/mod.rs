@@ -81,11 +81,15 @@ fn response(text: Result<String, std::fmt::Error>) -> Response {
 
 /// Returns the stats of the given topics, omitting those that fail or time out.
 pub(crate) async fn stats_of(handles: Vec<Handle>) -> Vec<(TopicName, TopicStats)> {
-    let answers = stream::iter(handles).map(|handle| async move {
+    let responses = stream::iter(handles).map(|handle| async move {
         let stats = tokio::time::timeout(STATS_TIMEOUT, handle.stats()).await.ok()?.ok()?;
         Some((handle.name().parse::<TopicName>().ok()?, stats))
     });
-    answers.buffer_unordered(CONCURRENT_TOPICS).filter_map(|response| async move { response }).collect().await
+    responses
+        .buffer_unordered(CONCURRENT_TOPICS)
+        .filter_map(|response| async move { response })
+        .collect()
+        .await
 }
 
 /// Renders all metrics in the Prometheus text format.
