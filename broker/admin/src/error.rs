@@ -16,6 +16,8 @@ use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use serde_json::json;
 
+use crate::browse::{EditError, QueryError};
+
 /// The error of a rejected or failed admin request. The reason should say what to do next. Middleware can
 /// read the error from the response's extensions.
 #[derive(Clone, Debug)]
@@ -165,6 +167,18 @@ impl From<ListError> for AdminError {
 impl From<TooManySearches> for AdminError {
     fn from(error: TooManySearches) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+    }
+}
+
+impl From<QueryError> for AdminError {
+    fn from(error: QueryError) -> Self {
+        Self::bad_request(error.to_string())
+    }
+}
+
+impl From<EditError> for AdminError {
+    fn from(error: EditError) -> Self {
+        Self::precondition(error.to_string())
     }
 }
 

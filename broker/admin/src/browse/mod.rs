@@ -13,5 +13,6 @@ mod unpacked;
 pub use id::Id;
 pub use message::{Change, Line, Message, Progress};
 pub use query::Query;
+pub(crate) use query::QueryError;
 pub(crate) use search::{Page, Search};
-pub(crate) use unpacked::{SchemaRef, UnpackedEntry};
+pub(crate) use unpacked::{EditError, SchemaRef, UnpackedEntry};

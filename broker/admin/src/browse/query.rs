@@ -59,25 +59,53 @@ pub struct Query {
     pub page_bytes: Option<u64>,
 }
 
+/// The reason why the query parameters of a message search are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryError {
+    #[error("{name} must be a whole number, not {value:?}")]
+    NotANumber { name: String, value: String },
+    #[error("{name} must be true or false, not {value:?}")]
+    NotABoolean { name: String, value: String },
+    /// `from` is not a message id. The value is the message of the id parser.
+    #[error("{0}")]
+    InvalidId(String),
+    #[error("{0:?} is not a condition; write NAME=VALUE, e.g. region=eu")]
+    InvalidCondition(String),
+    #[error("{0:?} is not a time; write 24h, 2026-01-31 or 2026-01-31T08:15:00Z (UTC)")]
+    InvalidTime(String),
+    #[error("there is no parameter {name:?}; {hint}")]
+    UnknownParameter { name: String, hint: String },
+    #[error("last must be at most {LAST_MAX}; for more messages use since")]
+    LastTooLarge,
+    #[error("a search may have at most {CONDITIONS_MAX} conditions")]
+    TooManyConditions,
+}
+
 impl Query {
     /// Parses query parameters. An empty value counts as unset, because HTML forms submit unfilled fields.
-    pub(crate) fn parse(pairs: Vec<(String, String)>) -> Result<Query, String> {
+    pub(crate) fn parse(pairs: Vec<(String, String)>) -> Result<Query, QueryError> {
         let mut query = Query::default();
         for (name, value) in pairs.into_iter().filter(|(_, value)| !value.is_empty()) {
-            let number =
-                || value.parse().map(Some).map_err(|_| format!("{name} takes a whole number, not {value:?}"));
-            let flag = || value.parse().map_err(|_| format!("{name} takes true or false, not {value:?}"));
+            let number = || {
+                value
+                    .parse()
+                    .map(Some)
+                    .map_err(|_| QueryError::NotANumber { name: name.clone(), value: value.clone() })
+            };
+            let flag = || {
+                value
+                    .parse()
+                    .map_err(|_| QueryError::NotABoolean { name: name.clone(), value: value.clone() })
+            };
             match name.as_str() {
-                "from" => query.from.push(value.parse()?),
+                "from" => query.from.push(value.parse().map_err(QueryError::InvalidId)?),
                 "since" => query.since = Some(value),
                 "last" => query.last = number()?,
                 "subscription" => query.subscription = Some(value),
                 "key" => query.key = Some(value),
                 "grep" => query.grep = Some(value),
                 "where" if value.contains('=') => query.conditions.push(value),
-                "where" => {
-                    return Err(format!("{value:?} is no condition: write NAME=VALUE, e.g. region=eu"));
-                }
+                "where" => return Err(QueryError::InvalidCondition(value)),
                 "limit" => query.limit = number()?,
                 "seconds" => query.seconds = number()?,
                 "follow" => query.follow = flag()?,
@@ -89,21 +117,21 @@ impl Query {
                 _ => {
                     let hint =
                         did_you_mean(&name, NAMES).unwrap_or_else(|| format!("use {}", NAMES.join(", ")));
-                    return Err(format!("there is no parameter {name:?}; {hint}"));
+                    return Err(QueryError::UnknownParameter { name, hint });
                 }
             }
         }
         if query.last > Some(LAST_MAX) {
-            return Err(format!("last takes at most {LAST_MAX}; for more messages use since"));
+            return Err(QueryError::LastTooLarge);
         }
         if query.conditions.len() > CONDITIONS_MAX {
-            return Err(format!("use at most {CONDITIONS_MAX} conditions"));
+            return Err(QueryError::TooManyConditions);
         }
         Ok(query)
     }
 
     /// Returns `since` in milliseconds since the Unix epoch.
-    pub(crate) fn since_ms(&self, now_ms: u64) -> Result<Option<u64>, String> {
+    pub(crate) fn since_ms(&self, now_ms: u64) -> Result<Option<u64>, QueryError> {
         let Some(text) = &self.since else { return Ok(None) };
         if let Ok(ago) = humantime::parse_duration(text) {
             return Ok(Some(now_ms.saturating_sub(ago.as_millis().try_into().unwrap_or(u64::MAX))));
@@ -112,9 +140,7 @@ impl Query {
             humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok()?.duration_since(UNIX_EPOCH).ok()
         };
         let time = ["", ":00", "T00:00:00"].into_iter().find_map(parse);
-        let time = time.ok_or_else(|| {
-            format!("{text:?} is no time: write 24h, 2026-01-31 or 2026-01-31T08:15:00Z (UTC)")
-        })?;
+        let time = time.ok_or_else(|| QueryError::InvalidTime(text.clone()))?;
         Ok(Some(time.as_millis() as u64))
     }
 }

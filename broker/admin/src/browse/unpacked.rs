@@ -9,7 +9,7 @@ use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::{batch, entry};
 
-use super::Change;
+use super::{Change, Id};
 
 /// Maximum metadata size of one message in a batch.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
@@ -36,6 +36,25 @@ pub(crate) struct SchemaRef {
     /// browsed.
     pub(crate) origin: Option<String>,
     pub(crate) version: u64,
+}
+
+/// The reason why an edited copy of a message cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EditError {
+    /// The original is not readable, for example because it is encrypted or damaged.
+    #[error(
+        "message {id} is {note}, so it cannot be edited here; publish a new message with a client library"
+    )]
+    Unreadable { id: Id, note: &'static str },
+    /// The new payload cannot be encoded with the message's schema or display format.
+    #[error("the new payload does not fit the message's schema or format: {0}; nothing was sent")]
+    InvalidPayload(String),
+}
+
+impl EditError {
+    fn invalid_payload(reason: impl ToString) -> Self {
+        Self::InvalidPayload(reason.to_string())
+    }
 }
 
 impl UnpackedEntry {
@@ -113,16 +132,14 @@ impl UnpackedEntry {
         change: Change,
         codec: &Codec,
         now_ms: u64,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, EditError> {
         let UnpackedMessage { mut metadata, mut payload, note } = part;
         if let Some(note) = note {
-            return Err(format!("message {} is {note}; publish a new one with a client", change.id));
+            return Err(EditError::Unreadable { id: change.id, note });
         }
         if let Some(text) = change.payload {
             let parsed = codec.parse(&text, codec.show(&payload, &mut 0).0);
-            payload = parsed
-                .map_err(|reason| format!("the new payload does not fit: {reason}; nothing was sent"))?
-                .into();
+            payload = parsed.map_err(EditError::invalid_payload)?.into();
             metadata.null_value = None;
         }
         if change.key.is_some() {

@@ -72,8 +72,9 @@ impl<S: Send + Sync> FromRequestParts<S> for SearchQuery {
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
-        let pairs = axum::extract::Query::try_from_uri(&parts.uri).map_err(|error| error.body_text());
-        pairs.and_then(|pairs| Query::parse(pairs.0)).map(SearchQuery).map_err(AdminError::bad_request)
+        let pairs = axum::extract::Query::try_from_uri(&parts.uri);
+        let pairs = pairs.map_err(|error| AdminError::bad_request(error.body_text()))?;
+        Ok(SearchQuery(Query::parse(pairs.0)?))
     }
 }
 

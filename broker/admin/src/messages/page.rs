@@ -125,7 +125,7 @@ async fn beginning(history: &History, query: &Query, end: Id, now_ms: u64) -> Ad
     if let Some(from) = query.from.first() {
         first = first.max(Id { partition: end.partition, ..*from });
     }
-    if let Some(since_ms) = query.since_ms(now_ms).map_err(AdminError::bad_request)? {
+    if let Some(since_ms) = query.since_ms(now_ms)? {
         first = first.max(Id { position: history.since(since_ms).await?, ..end });
     }
     let Some(mut wanted) = query.last else { return Ok(first) };
