@@ -40,8 +40,8 @@ pub(crate) struct Args {
     /// name=pulsar://host:port or name=pulsar+ssl://host:port
     #[arg(long, value_delimiter = ',', value_parser = listener, value_name = "NAME=URL")]
     listeners: Vec<(String, String)>,
-    /// Duration of this broker's lease in the metadata store, in seconds (2 to 300); other brokers take over
-    /// its bundles if the lease is not renewed in time
+    /// Duration of this broker's lease in the metadata store, in seconds, from 2 (etcd's minimum) to 300;
+    /// other brokers take over its bundles if the lease is not renewed in time
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=300), value_name = "SECONDS")]
     lease: u64,
     /// Ensemble size: the number of bookies that each ledger is spread over

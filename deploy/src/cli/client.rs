@@ -123,7 +123,7 @@ pub(super) enum Position {
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let client = Client::new(&args.service_url, &args.login, Environment::system())?;
     let rest = |at: &AdminUrl| {
-        // With a remote --service-url, the default admin URL would reach a different cluster.
+        // The default admin URL would reach a different cluster if --service-url names a remote one.
         let is_local = [LOCAL_URL, "pulsar://localhost:6650"].contains(&args.service_url.as_str());
         ensure!(
             is_local || at.admin_url.is_some(),

@@ -89,8 +89,8 @@ pub(super) struct Ports {
     /// Port for the REST API over TLS, opened only with --tls-cert; 0 picks a free port
     #[arg(long, default_value_t = 8443)]
     https_port: u16,
-    /// Also serve the Pulsar protocol over QUIC, on the UDP port with the same number as --broker-tls-port;
-    /// requires --tls-cert
+    /// Serve the Pulsar protocol over QUIC as well, on the UDP port with the same number as
+    /// --broker-tls-port; requires --tls-cert
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     quic: bool,
 }

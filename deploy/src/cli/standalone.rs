@@ -34,7 +34,8 @@ pub(crate) struct Args {
     /// Metadata store; standalone supports only "embedded"
     #[arg(long, default_value = "embedded", value_name = "STORE")]
     pub(super) metadata: String,
-    /// Host name or IP address that clients connect to, if it differs from the --bind address
+    /// Host name or IP address that clients connect to [default: the --bind address, or loopback if that is a
+    /// wildcard]
     #[arg(long, value_name = "HOST")]
     pub(super) advertise: Option<Host>,
     /// Name of the cluster; used only at the first start, which creates the cluster
