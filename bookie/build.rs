@@ -1,4 +1,5 @@
-//! Generates the control service. `$PROTOC` (set in .cargo/config.toml) names the compiler; see the script `proto/protoc`.
+//! Generates the gRPC control service. `$PROTOC` (set in .cargo/config.toml) selects the protobuf compiler;
+//! see the script `proto/protoc`.
 
 const SCHEMA: &str = "../proto/schema/bookie_control.proto";
 

@@ -1,5 +1,5 @@
-//! The bookie as a whole: starts its parts, so that it is announced only when it works, and stops them in the opposite
-//! order.
+//! Starts and stops a bookie. The components start in an order that registers the bookie only once it can
+//! serve requests, and stop in the reverse order.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::config::Config;
-use crate::control::{About, Control, GrpcPort, Guard, HttpPort, Phase, Port, Switch};
+use crate::control::{BookieInfo, Control, GrpcPort, Guard, HttpPort, Phase, Port, ReadOnlySwitch};
 use crate::cookie;
 use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
@@ -35,47 +35,48 @@ use crate::metrics::Metrics;
 use crate::registration::{Announcement, Registration};
 use crate::server::{self, Durable, Server, complete};
 
-/// Segments and the journal between two checkpoints take at most these parts of the journal's disk: from 4 GiB on the
-/// defaults fit.
-const SEGMENT_PART: u64 = 64;
-const JOURNAL_PART: u64 = 16;
+/// Divisors of the journal disk's size. One segment uses at most 1/64 of the disk, and the journal between
+/// two checkpoints at most 1/16. The default sizes fit on disks of 4 GiB or more.
+const SEGMENT_DISK_DIVISOR: u64 = 64;
+const JOURNAL_DISK_DIVISOR: u64 = 16;
 
-/// The least for both: about the longest frame.
+/// Lower bound when the segment size and the journal limit are reduced for a small disk. This is roughly the
+/// maximum frame size.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
-/// Why a bookie does not start. Each message names the cause in one line.
+/// The reason why a bookie failed to start. Each message states the cause in one line.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("bad bookie settings: {0}")]
+    #[error("invalid bookie configuration: {0}")]
     Config(String),
     #[error("{0}")]
     Identity(#[from] IdentityError),
-    /// The stored state is damaged, of a newer version, or cannot be read.
+    /// The stored state is damaged, has a newer format version, or cannot be read.
     #[error("cannot open the bookie's data: {0}")]
     Open(#[from] OpenError),
     #[error("{0}")]
     Tls(#[from] TlsError),
-    /// The files of keys or passwords cannot be used.
+    /// A key file or password file for authentication cannot be loaded.
     #[error(transparent)]
     Auth(#[from] ConfigError),
     #[error("{0}")]
     Bind(#[from] BindError),
     #[error("cannot reach the metadata store: {0}")]
     Metadata(#[from] MetadataError),
-    /// [`Welcome`] refused the bookie's name.
+    /// The [`Welcome`] callback rejected the bookie id.
     #[error("{0}")]
     Unwelcome(String),
-    /// The runtime is ending.
-    #[error("the start was interrupted")]
+    /// The async runtime shut down during startup.
+    #[error("bookie startup was interrupted because the process is shutting down")]
     Interrupted,
 }
 
-/// Called before a bookie without data takes its name for the first time. An error is told to the user, and the bookie
-/// does not start; the next start calls it again.
+/// A callback that runs before a bookie without data first claims its id. If the callback returns an error,
+/// the bookie does not start and the error is shown to the user. The next start runs the callback again.
 pub type Welcome = Box<dyn FnOnce(BookieId) -> BoxFuture<'static, Result<(), String>> + Send>;
 
-/// A running bookie. Dropping it without [`Bookie::shutdown`] acts like a crash: nothing acknowledged is lost, but the
-/// next start replays the journal.
+/// A running bookie. Dropping this value without calling [`Bookie::shutdown`] is equivalent to a crash: no
+/// acknowledged entry is lost, but the next start replays the journal.
 pub struct Bookie {
     id: BookieId,
     local_addr: SocketAddr,
@@ -83,35 +84,37 @@ pub struct Bookie {
     grpc_addr: Option<SocketAddr>,
     pub(crate) engine: Arc<Engine<Durable>>,
     control: Arc<Control>,
-    parts: Option<Parts>,
+    components: Option<Components>,
 }
 
-/// The damage that scrubbing has found; it may outlive the bookie.
+/// A handle to the list of damaged entries found by scrubbing. The handle may outlive the bookie.
 #[derive(Clone)]
 pub struct FoundDamage(Arc<Engine<Durable>>);
 
 impl FoundDamage {
-    /// The damaged entries, each with the log in which its copy lies; the first ten thousand.
+    /// Returns the first 10,000 damaged entries found, each with the id of the entry log that holds it.
     pub fn entries(&self) -> Vec<(LedgerId, EntryId, u64)> {
         self.0.findings.damaged()
     }
 }
 
-/// The parts that a shutdown ends.
-struct Parts {
+/// The running components that a shutdown must stop.
+struct Components {
     server: Server,
     registration: Registration,
     background: Background,
     ports: Vec<Port>,
     disks: JoinHandle<()>,
-    /// Held until the end, so that no other process takes the directories.
+    /// The directory locks, held until shutdown completes so that no other process can use the directories.
     _locks: Locks,
 }
 
 impl Bookie {
-    /// Opens the data directories, replays the journal, listens, and announces the bookie, in this order. When this
-    /// returns the bookie serves. Must be called inside a tokio runtime. Not cancel-safe: a cancelled start leaves
-    /// its parts running until the process ends.
+    /// Opens the data directories, replays the journal, starts accepting connections and registers the
+    /// bookie, in that order. The bookie is serving requests when this returns.
+    ///
+    /// Must be called inside a tokio runtime. Not cancel-safe: a cancelled start leaves its components
+    /// running until the process exits.
     pub async fn start(
         config: Config,
         metadata: SharedMetadata,
@@ -120,7 +123,8 @@ impl Bookie {
         Self::start_if_welcome(config, metadata, env, Box::new(|_| Box::pin(async { Ok(()) }))).await
     }
 
-    /// As [`start`](Self::start), but calls `welcome` first for a bookie without data.
+    /// Starts the bookie like [`start`](Self::start), but first calls `welcome` if the bookie has no data
+    /// yet.
     #[magnetar_common::boxed]
     pub async fn start_if_welcome(
         config: Config,
@@ -136,13 +140,14 @@ impl Bookie {
         let grpc_guard = Guard::new(&config, authenticator, Some(b"h2"))?;
         let dirs = data_dirs(&config.journal_dir, &config.ledger_dirs);
         let storage: Arc<dyn Storage> = Arc::new(SparingStorage::new(env.storage.clone()));
-        // Bound first, because the address may become the id. Connections are accepted only once everything works.
+        // Bind first, because the bound address may become the bookie id. Connections are not accepted until
+        // the storage engine is open.
         let listener = env.network.bind(config.bind).await?;
         let local_addr = listener.local_addr();
         let http = bind(&env, config.http).await?;
         let grpc = bind(&env, config.grpc).await?;
         let (host, port) = advertised(&config, local_addr)?;
-        let claim = cookie::Claim {
+        let claim = cookie::IdentityClaim {
             storage: storage.clone(),
             dirs,
             metadata: metadata.clone(),
@@ -171,23 +176,23 @@ impl Bookie {
         let metrics = Metrics::new(env.clock.clone());
         let counting = metrics.clone();
         let durable: Complete<Durable> = Box::new(move |tokens| complete(tokens, &counting));
-        let switch = Arc::new(Switch::new(storage, config.journal_dir.clone()));
+        let switch = Arc::new(ReadOnlySwitch::new(storage, config.journal_dir.clone()));
         let restoring = switch.clone();
         let open = tokio::task::spawn_blocking(move || {
-            let limits = within_disk(limits, &disk);
+            let limits = fit_to_journal_disk(limits, &disk);
             let engine = Engine::open(disk, limits, metrics, durable)?;
             restoring.restore(&engine).inspect_err(|_| engine.abandon())?;
             Ok::<_, OpenError>(engine)
         });
         let engine = open.await.map_err(|_| StartError::Interrupted)??;
 
-        let about = About {
+        let info = BookieInfo {
             bookie: identity.bookie.clone(),
             instance: identity.instance,
             address: format!("{host}:{port}"),
             journal_dir: config.journal_dir.clone(),
         };
-        let control = Control::new(engine.clone(), env.clock.clone(), about, switch);
+        let control = Control::new(engine.clone(), env.clock.clone(), info, switch);
         let http = http.map(|http| HttpPort::start(control.clone(), http, http_guard));
         let grpc = grpc.map(|grpc| GrpcPort::start(control.clone(), grpc, grpc_guard));
         let (http_addr, grpc_addr) =
@@ -210,82 +215,87 @@ impl Bookie {
                 return Err(error.into());
             }
         };
-        control.reached(Phase::Serving);
+        control.advance_phase(Phase::Serving);
         let background = start_background(&config, &engine, metadata, &env.clock, &identity, control.gc());
         let disks = tokio::spawn(watch_disks(engine.clone(), env.clock.clone(), config.space_interval));
-        tracing::info!(bookie = %identity.bookie, address = %local_addr, instance = %identity.instance, "bookie serves");
-        let parts = Some(Parts { server, registration, background, disks, ports, _locks: locks });
-        Ok(Bookie { id: identity.bookie, local_addr, http_addr, grpc_addr, engine, control, parts })
+        tracing::info!(bookie = %identity.bookie, address = %local_addr, instance = %identity.instance, "bookie is serving requests");
+        let components = Some(Components { server, registration, background, disks, ports, _locks: locks });
+        Ok(Bookie { id: identity.bookie, local_addr, http_addr, grpc_addr, engine, control, components })
     }
 
-    /// The name under which ledgers know this bookie.
+    /// Returns the bookie id, which identifies this bookie in ledger metadata.
     pub fn id(&self) -> &BookieId {
         &self.id
     }
 
-    /// Where it listens.
+    /// Returns the address on which the bookie serves the BookKeeper protocol.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Where metrics and state are served over HTTP, if they are.
+    /// Returns the address of the HTTP port for metrics and state, if that port is enabled.
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.http_addr
     }
 
-    /// Where the gRPC control service is served, if it is.
+    /// Returns the address of the gRPC control service, if that service is enabled.
     pub fn grpc_addr(&self) -> Option<SocketAddr> {
         self.grpc_addr
     }
 
-    /// Whether the bookie takes ordinary adds now, and if not, why.
+    /// Returns whether the bookie is writable or read-only, with the reasons for being read-only.
     pub fn mode(&self) -> Mode {
         *self.engine.mode().borrow()
     }
 
-    /// Refuses ordinary adds from now on, or no longer for this reason. The registration follows. Holds until the bookie
-    /// stops.
+    /// Sets or clears the operator's read-only flag. While the flag is set, the bookie rejects ordinary adds
+    /// and is registered as read-only. The flag does not survive a restart.
     pub fn set_read_only(&self, read_only: bool) {
         self.engine.set_read_only(ReadOnlyReason::Operator, read_only);
     }
 
-    /// Refuses ordinary adds while its copies are made elsewhere, or no longer for this reason.
+    /// Sets or clears the draining flag. While the flag is set, the bookie rejects ordinary adds so that its
+    /// ledgers can be re-replicated to other bookies.
     pub fn set_draining(&self, draining: bool) {
         self.engine.set_read_only(ReadOnlyReason::Draining, draining);
     }
 
-    /// Adds text in Prometheus' format to the bookie's own metrics on the HTTP port. Only the first source counts.
+    /// Appends the output of `source`, in Prometheus text format, to the metrics served on the HTTP port.
+    /// Only the first call has an effect.
     pub fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
         self.control.add_metrics(Box::new(source));
     }
 
-    /// Resolves when the bookie has failed for good, the first time a journal write or sync or a flush fails: it answers
-    /// nothing more and its process should end. Cancel-safe.
+    /// Waits until the bookie fails permanently, which happens when a journal write, a journal sync or a
+    /// flush fails. A failed bookie sends no more responses, and its process should exit. Cancel-safe.
     pub async fn failed(&self) -> FatalError {
         let mut failure = self.engine.failure();
         let failed = failure.wait_for(Option::is_some).await.map(|failed| failed.clone());
         failed.ok().flatten().unwrap_or(FatalError::Stopped)
     }
 
-    /// The damaged entries that scrubbing has found.
+    /// Returns a handle to the damaged entries that scrubbing has found.
     pub fn found_damage(&self) -> FoundDamage {
         FoundDamage(self.engine.clone())
     }
 
-    /// Takes the bookie off the list, closes its connections, writes everything into entry logs, checkpoints, and ends
-    /// its threads. Entries are safe whatever this returns; after an error the next start replays the journal.
+    /// Unregisters the bookie, closes its connections, flushes all entries to entry logs, writes a checkpoint
+    /// and stops its threads. Acknowledged entries are safe even if this returns an error, because the next
+    /// start then replays the journal.
     pub async fn shutdown(mut self) -> Result<(), FatalError> {
-        let Some(Parts { server, registration, background, disks, ports, _locks }) = self.parts.take() else {
+        let Some(Components { server, registration, background, disks, ports, _locks }) =
+            self.components.take()
+        else {
             return Ok(());
         };
-        self.control.reached(Phase::Stopping);
+        self.control.advance_phase(Phase::Stopping);
         background.end().await;
         disks.abort();
         registration.stop().await;
         server.close().await;
         let engine = self.engine.clone();
         let closed = tokio::task::spawn_blocking(move || engine.close()).await;
-        // Last, so that operators can watch the shutdown.
+        // The control ports close last, so that operators can monitor the shutdown.
         for port in ports {
             port.close().await;
         }
@@ -295,10 +305,10 @@ impl Bookie {
 
 impl Drop for Bookie {
     fn drop(&mut self) {
-        if let Some(parts) = self.parts.take() {
-            parts.background.abort();
-            parts.disks.abort();
-            parts.server.abort();
+        if let Some(components) = self.components.take() {
+            components.background.abort();
+            components.disks.abort();
+            components.server.abort();
             self.engine.abandon();
         }
     }
@@ -317,7 +327,7 @@ fn start_background(
     metadata: SharedMetadata,
     clock: &SharedClock,
     identity: &Identity,
-    asked: Arc<gc::SweepRequest>,
+    sweep_request: Arc<gc::SweepRequest>,
 ) -> Background {
     let mut background = Background::new();
     let (clock, freed) = (clock.clone(), Arc::new(Notify::new()));
@@ -328,14 +338,14 @@ fn start_background(
         identity: identity.clone(),
         settings: gc::Settings { interval: config.gc_interval, grace: config.gc_grace },
         freed: freed.clone(),
-        asked,
+        sweep_request,
         stop: background.stop(),
     };
     background.spawn(collector.run());
     let settings = compaction::Settings {
         live_ratio: config.compaction_live_ratio,
         bytes_per_second: config.compaction_bytes_per_second,
-        small_bytes: config.write_cache_bytes as u64 / compaction::SMALL_PART,
+        small_bytes: config.write_cache_bytes as u64 / compaction::SMALL_LOG_DIVISOR,
     };
     let (engine, stop) = (engine.clone(), background.stop());
     let compactor =
@@ -346,14 +356,14 @@ fn start_background(
     background
 }
 
-/// Shortens the journal on a small disk. Blocks.
-fn within_disk(limits: Limits, disk: &Disk) -> Limits {
-    // A disk without a known size counts as large.
+/// Reduces the segment size and the journal limit to fit a small journal disk. Blocks on disk I/O.
+fn fit_to_journal_disk(limits: Limits, disk: &Disk) -> Limits {
+    // A disk of unknown size is treated as large.
     let disk_bytes = disk.storage.space(&disk.journal_dir).map_or(u64::MAX, |space| space.total);
     let at_most = |part: u64| (disk_bytes / part).max(SEGMENT_BYTES_MIN);
     Limits {
-        segment_bytes: limits.segment_bytes.min(at_most(SEGMENT_PART)),
-        journal_bytes: limits.journal_bytes.min(at_most(JOURNAL_PART)),
+        segment_bytes: limits.segment_bytes.min(at_most(SEGMENT_DISK_DIVISOR)),
+        journal_bytes: limits.journal_bytes.min(at_most(JOURNAL_DISK_DIVISOR)),
         ..limits
     }
 }
@@ -366,7 +376,7 @@ fn wire_limits(config: &Config) -> server::Limits {
     }
 }
 
-/// Opens a port for operators.
+/// Binds a control port (HTTP or gRPC) if an address is configured.
 async fn bind(
     env: &Environment,
     address: Option<SocketAddr>,
@@ -377,29 +387,34 @@ async fn bind(
     }
 }
 
-/// Checks the data directories and their free space every `interval`, until aborted.
+/// Checks every `interval` that the data directories still exist and have enough free space. Runs until the
+/// task is aborted.
 async fn watch_disks(engine: Arc<Engine<Durable>>, clock: SharedClock, interval: Duration) {
     loop {
         clock.sleep(interval).await;
         let engine = engine.clone();
-        // A file system in trouble may take long to answer. A panic there has been reported.
-        let look = move || {
+        // A failing file system can block for a long time, so the check runs on a blocking thread. The join
+        // error is ignored because the panic hook has already reported the panic.
+        let check = move || {
             engine.check_dirs();
             if engine.failure().borrow().is_none() {
                 engine.check_space();
             }
         };
-        let _ = tokio::task::spawn_blocking(look).await;
+        let _ = tokio::task::spawn_blocking(check).await;
     }
 }
 
-/// The host and port that clients are told.
+/// Returns the host and port that the bookie advertises to clients.
 fn advertised(config: &Config, local: SocketAddr) -> Result<(String, u16), StartError> {
     let Some(text) = &config.advertise else { return Ok((local.ip().to_string(), local.port())) };
     match text.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
-            let port =
-                port.parse().map_err(|_| StartError::Config(format!("'{text}' is not host[:port]")))?;
+            let port = port.parse().map_err(|_| {
+                StartError::Config(format!(
+                    "advertised address '{text}' is not of the form host[:port]; see --advertise"
+                ))
+            })?;
             Ok((host.to_owned(), port))
         }
         _ => Ok((text.clone(), local.port())),

@@ -1,4 +1,4 @@
-//! Items that release ec3e3f6 made public and that the bookie itself does not need in public.
+//! Keeps items public that release ec3e3f6 exported and that the bookie itself does not need to export.
 //!
 //! Only code written against that release uses this module. No other module of the crate may depend on it.
 
@@ -8,15 +8,15 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::{Bookie, engine};
 
-/// The bytes in the bookie's directories, by purpose.
+/// Disk usage of the bookie's directories, broken down by purpose.
 #[deprecated(note = "use `control_api::ExplainResponse`")]
 pub type SpaceReport = engine::SpaceReport;
 
-/// The bytes of one entry log.
+/// Disk usage of one entry log.
 #[deprecated(note = "use `control_api::ExplainResponse`")]
 pub type LogReport = engine::LogReport;
 
-/// The bytes of one ledger.
+/// Disk usage of one ledger.
 #[deprecated(note = "use `control_api::ExplainResponse`")]
 pub type LedgerReport = engine::LedgerReport;
 
@@ -25,14 +25,15 @@ pub type LedgerReport = engine::LedgerReport;
 pub type ScrubCounts = engine::ScrubCounts;
 
 impl Bookie {
-    /// Accounts for every byte of the data directories. Reads no entries, but visits every ledger and file.
+    /// Returns the disk usage of the data directories, accounting for every byte. Visits every ledger and
+    /// file, but reads no entries.
     #[deprecated(note = "use `Explain` of the control service")]
     pub async fn explain(&self) -> io::Result<engine::SpaceReport> {
         let engine = self.engine.clone();
         tokio::task::spawn_blocking(move || engine.explain()).await.map_err(io::Error::other)?
     }
 
-    /// Returns the progress of scrubbing, and each damaged entry with the number of its entry log.
+    /// Returns the progress of scrubbing, and each damaged entry with the id of its entry log.
     #[deprecated(note = "use `Bookie::found_damage` and the bookie's metrics")]
     pub fn scrubbed(&self) -> (engine::ScrubCounts, Vec<(LedgerId, EntryId, u64)>) {
         (self.engine.findings.counts(), self.engine.findings.damaged())

@@ -1,4 +1,4 @@
-//! The settings of a bookie.
+//! Defines and validates the configuration of a bookie.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,91 +11,109 @@ use magnetar_proto_bookkeeper::BookieId;
 
 use crate::journal::JournalDevice;
 
-/// A full-sized Pulsar message with all its headers.
+/// Default maximum frame size. Fits a Pulsar message of the maximum size with all its headers.
 const FRAME_BYTES_MAX: usize = (5 << 20) + (64 << 10);
 
-/// Settings of one bookie. Directories and address have no default; take the rest from [`Config::new`].
+/// The configuration of one bookie. The directories have no default; [`Config::new`] provides defaults for
+/// the other fields.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name under which ledgers know this bookie, for its whole life. `None`: the id its directories were stamped
-    /// with, or, on the first start, the advertised address.
+    /// The id that identifies this bookie in ledger metadata. The id never changes. If `None`, the bookie
+    /// uses the id stored in its data directories or, on the first start, its advertised address.
     pub bookie_id: Option<BookieId>,
-    /// Where the journal lies: the fastest disk, on its own if possible.
+    /// The journal directory. Put it on the fastest disk, and on a dedicated disk if possible.
     pub journal_dir: PathBuf,
-    /// Where entry logs lie. The first one also holds the checkpoint. Their order must not change.
+    /// The directories for entry logs. Each also holds a copy of the checkpoint. Their order must not change
+    /// between starts.
     pub ledger_dirs: Vec<PathBuf>,
-    /// Where to listen; port 0 takes any free one.
+    /// The address to listen on. Port 0 selects any free port.
     pub bind: SocketAddr,
-    /// `host[:port]` that clients are told to connect to. `None`: the bound address. Without a port: the bound one.
+    /// The `host[:port]` advertised to clients. If `None`, the bound address is advertised. If the port is
+    /// omitted, the bound port is used.
     pub advertise: Option<String>,
-    /// Where the bookie stands, as `/rack` or `/region/rack`, so that copies can be spread. A rack that operators have
-    /// set in the metadata store wins. Default `None`: unknown.
+    /// The bookie's location, as `/rack` or `/region/rack`, used to spread replicas across racks. A rack that
+    /// an operator has set in the metadata store takes precedence. Default `None` (unknown location).
     pub rack: Option<String>,
-    /// Memory for entries not yet in an entry log. More makes larger, better sorted logs and a longer replay. Default
-    /// 64 MiB, less where there is less than 2 GiB of memory. At least 4 MiB and four times `frame_bytes_max`, at most
-    /// 1 GiB.
+    /// Size of the write cache, which holds entries that are not yet in an entry log. A larger cache produces
+    /// larger, better sorted entry logs, but makes journal replay longer. Default 64 MiB, or less on a
+    /// machine with under 2 GiB of memory. Must be at least 4 MiB and four times `frame_bytes_max`, and at
+    /// most 1 GiB.
     pub write_cache_bytes: usize,
-    /// Memory for entries read from logs for sequential readers, half of it for what is read ahead of them. More serves
-    /// more such readers at the full bandwidth of the disk: each takes up to 4 MiB. 0: every read goes to the page
-    /// cache or the disk. Default 64 MiB, less like the write cache.
+    /// Size of the read cache, which serves sequential readers. Up to half of it is used for read-ahead. Each
+    /// sequential reader uses up to 4 MiB, so a larger cache serves more readers at full disk bandwidth. With
+    /// 0, every read goes to the page cache or the disk. Default 64 MiB, or less on a machine with under 2
+    /// GiB of memory.
     pub read_cache_bytes: usize,
-    /// Journal written since the last checkpoint that starts a new one. Default 256 MiB.
+    /// Number of journal bytes written since the last checkpoint that triggers a new checkpoint. Default 256
+    /// MiB.
     pub journal_bytes: u64,
     /// Size of a journal segment file. Default 64 MiB.
     pub segment_bytes: u64,
-    /// How the journal is written. Default [`JournalDevice::Auto`]: the best that works on its disk.
+    /// The I/O method for journal writes. Default [`JournalDevice::Auto`], which selects the best method that
+    /// the journal's disk supports.
     pub journal_device: JournalDevice,
-    /// Acknowledge entries that are not yet durable: a power cut then loses them. Only for measuring. Default false.
+    /// Whether to acknowledge entries without syncing the journal. A power failure then loses acknowledged
+    /// entries, so use this only for benchmarks. Default false.
     pub journal_unsafe_no_sync: bool,
-    /// The longest frame taken from a client, which bounds an entry. Default 5 MiB + 64 KiB: a full-sized Pulsar message
-    /// with all its headers.
+    /// Maximum size of a frame accepted from a client, which also limits the entry size. Default 5 MiB + 64
+    /// KiB, which fits a Pulsar message of the maximum size with all its headers.
     pub frame_bytes_max: usize,
-    /// Memory for large frames being received and answers being sent, of all connections together. When it is used up
-    /// sockets wait. Default 256 MiB, less like the write cache; at least 4 times `frame_bytes_max`. In addition a
-    /// connection takes up to 128 KiB; `write_cache_bytes` bounds the adds that wait for the disk.
+    /// Memory budget, shared by all connections, for large frames being received and responses being sent.
+    /// Connections wait while the budget is exhausted. Default 256 MiB, or less on a machine with under 2 GiB
+    /// of memory. Must be at least four times `frame_bytes_max`.
+    ///
+    /// Each connection also uses up to 128 KiB outside this budget. Adds that wait for the disk are limited
+    /// by `write_cache_bytes`.
     pub in_flight_bytes_max: usize,
-    /// Connections at once; more are closed as they come. Default 10,000.
+    /// Maximum number of concurrent connections. Further connections are closed immediately. Default 10,000.
     pub connections_max: usize,
-    /// Upgrade connections to TLS when clients ask for it, with certificates from these files; announced in the
-    /// registration. `None`: such a request is refused. Default `None`.
+    /// Certificate files for upgrading a connection to TLS when the client requests it. The bookie's
+    /// registration advertises TLS support. Default `None`, which rejects such requests.
     pub tls: Option<TlsConfig>,
-    /// Take requests over TLS only: a connection that begins without is closed. Default false; needs `tls`.
+    /// Whether requests are accepted only over TLS. A connection that does not start with a TLS upgrade is
+    /// closed. Requires `tls`. Default false.
     pub tls_required: bool,
-    /// Serve only superusers: on the main port those with a client certificate, on the control ports by any method. Default `None`:
-    /// all are served. Needs `tls` with authorities of clients.
+    /// Authentication settings. If set, only superusers are served: the main port requires a client
+    /// certificate, and the control ports accept any authentication method. Requires `tls` with a client CA.
+    /// Default `None`, which serves all clients.
     pub auth: Option<AuthConfig>,
-    /// Free space of a disk below which the bookie goes read-only. The rest is for the flush of accepted entries, for
-    /// compaction and for checkpoints. The bookie is writable again with a quarter more. Default 512 MiB; never more
-    /// than a tenth of the disk.
+    /// Free disk space below which the bookie becomes read-only. The remaining space is reserved for flushing
+    /// accepted entries, for compaction and for checkpoints. The bookie becomes writable again when free
+    /// space is 25 % above this threshold. Default 512 MiB; capped at a tenth of the disk size.
     pub free_bytes_min: u64,
-    /// How often to look at the free space, and whether the directories are still there. Default 500 ms.
+    /// Interval between checks of the free disk space and of the presence of the data directories. Default
+    /// 500 ms.
     pub space_interval: Duration,
-    /// How often to look for deleted ledgers that the metadata store's watch did not tell of. Default 15 min.
+    /// Interval between scans for deleted ledgers that the metadata store's watch did not report. Default 15
+    /// min.
     pub gc_interval: Duration,
-    /// Between the two reads of the metadata store that must both find a ledger absent before it is dropped. Default 30
-    /// s. Space comes back that much later.
+    /// Delay between the two metadata store reads that must both find a ledger absent before its data is
+    /// dropped. Reclaiming the space is delayed by the same time. Default 30 s.
     pub gc_grace: Duration,
-    /// An entry log with a smaller share of live bytes is rewritten. Default 0.8; at most 1. More saves space and costs
-    /// writes.
+    /// Compaction threshold: an entry log is rewritten when its share of live bytes falls below this ratio. A
+    /// higher ratio saves space and causes more writes. Default 0.8; at most 1.
     pub compaction_live_ratio: f64,
-    /// Bytes that rewriting may copy a second. Default 64 MiB. 0: logs are never rewritten, only removed once nothing
-    /// in them is live. Logs that are small beside `write_cache_bytes` are merged at this rate too.
+    /// Maximum number of bytes that compaction copies per second. The limit also applies to merging entry
+    /// logs that are small relative to `write_cache_bytes`. With 0, entry logs are never rewritten and are
+    /// removed only when they have no live entries. Default 64 MiB.
     pub compaction_bytes_per_second: u64,
-    /// Bytes a second of stored entries that are read in the background to find damage, each at most once a day, from five
-    /// minutes after the start on. Default 4 MiB. 0: nothing is read.
+    /// Maximum number of bytes per second that scrubbing reads in the background to find damaged entries.
+    /// Scrubbing begins five minutes after startup and reads each entry at most once a day. 0 disables
+    /// scrubbing. Default 4 MiB.
     pub scrub_bytes_per_second: u64,
-    /// How long the registration outlives a bookie that vanished. Default 30 s.
+    /// Time for which the bookie's registration stays in the metadata store after the bookie crashes or
+    /// becomes unreachable. Default 30 s.
     pub lease_ttl: Duration,
-    /// Where to serve `/metrics` and the state over HTTP; port 0 takes any free one. Default
-    /// `None`: not at all.
+    /// The address on which `/metrics` and the bookie's state are served over HTTP. Port 0 selects any free
+    /// port. Default `None` (disabled).
     pub http: Option<SocketAddr>,
-    /// Where to serve the gRPC control service; port 0 takes any free one. Default `None`: not
-    /// at all.
+    /// The address of the gRPC control service. Port 0 selects any free port. Default `None` (disabled).
     pub grpc: Option<SocketAddr>,
 }
 
 impl Config {
-    /// The defaults for these directories, on any free port of the loopback address.
+    /// Returns the default configuration for these directories. The bookie listens on any free port of the
+    /// loopback address.
     pub fn new(journal_dir: PathBuf, ledger_dirs: Vec<PathBuf>) -> Self {
         Config {
             bookie_id: None,
@@ -129,12 +147,13 @@ impl Config {
         }
     }
 
-    /// Why these settings cannot work together, in one sentence.
+    /// Checks that the settings are within their limits and consistent with each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.ledger_dirs.is_empty() {
             return Err("at least one ledger directory is needed".into());
         }
-        // Half of the cache must take a batch, of up to 1 MiB and one frame, while the other half is flushed.
+        // One half of the write cache must hold a batch (up to 1 MiB plus one frame) while the other half is
+        // being flushed.
         let least = 4 * self.frame_bytes_max.max(1 << 20);
         if self.write_cache_bytes < least || self.write_cache_bytes > 1 << 30 {
             return Err(format!(

@@ -1,5 +1,6 @@
-//! Establishes the bookie's identity: the stamps of its directories and the cookie in the metadata store must agree.
-//! The cookie has the directories' instance id as its `instanceId`.
+//! Establishes the bookie's identity at startup. The identity files in the data directories must match the
+//! bookie's cookie in the metadata store, whose `instanceId` field holds the instance id of those
+//! directories.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,31 +13,32 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::cookie::Cookie;
 
 use crate::bookie::{StartError, Welcome};
-use crate::identity::{self, DataDir, Found, Identity, IdentityError, InstanceId};
+use crate::identity::{self, DataDir, FoundIdentity, Identity, IdentityError, InstanceId};
 
-pub(crate) struct Claim {
+pub(crate) struct IdentityClaim {
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) dirs: Vec<DataDir>,
     pub(crate) metadata: SharedMetadata,
     pub(crate) random: SharedRandom,
-    /// Called before the first start of a bookie under this name.
+    /// The callback that runs before a bookie first starts under this id.
     pub(crate) welcome: Welcome,
 }
 
-impl Claim {
-    /// Locks the directories, checks their stamps against the cookie, and on the first start makes both: stamps first,
-    /// so that a crash in between leaves directories that can still prove that nothing was stored.
+impl IdentityClaim {
+    /// Locks the data directories and checks their identity files against the cookie. On the first start,
+    /// creates both. The identity files are written before the cookie, so that after a crash in between the
+    /// directories still prove that no data was stored.
     pub(crate) async fn establish(
         self,
         configured: Option<BookieId>,
         advertised: &str,
     ) -> Result<(Identity, identity::Locks), StartError> {
-        let Claim { storage, dirs, metadata, random, welcome } = self;
+        let IdentityClaim { storage, dirs, metadata, random, welcome } = self;
         let (locks, found, dirs) = {
             let storage = storage.clone();
             let inspect = move || {
                 let dirs = Arc::new(identity::present(&*storage, dirs));
-                identity::refuse_foreign(&*storage, &dirs)?;
+                identity::reject_foreign_dirs(&*storage, &dirs)?;
                 let locks = identity::lock(&storage, &dirs)?;
                 Ok::<_, IdentityError>((locks, identity::inspect(&storage, &dirs)?, dirs))
             };
@@ -44,13 +46,13 @@ impl Claim {
         };
         let bookie = choose_id(configured, &found, &dirs[0].path, advertised)?;
         let known = known_instance(&metadata, &bookie).await?;
-        if let Some(identity) = judge(&bookie, &found, known.as_deref())? {
+        if let Some(identity) = check_identity(&bookie, &found, known.as_deref())? {
             return Ok((identity, locks));
         }
         welcome(bookie.clone()).await.map_err(StartError::Unwelcome)?;
         let instance = match found {
-            Found::Stamped { identity, .. } => identity.instance,
-            Found::Empty => InstanceId::random(&*random),
+            FoundIdentity::Stamped { identity, .. } => identity.instance,
+            FoundIdentity::Empty => InstanceId::random(&*random),
         };
         let identity = Identity { instance, bookie };
         let stamped = (storage, dirs.clone(), identity.clone());
@@ -61,47 +63,51 @@ impl Claim {
     }
 }
 
-/// Checks directories against the instance that the cluster knows for this bookie. Returns the identity, or `None` for
-/// the bookie's first start.
-pub(crate) fn judge(
+/// Checks the identity found in the data directories against the instance id in the bookie's cookie
+/// (`known`). Returns the identity, or `None` if this is the bookie's first start.
+pub(crate) fn check_identity(
     bookie: &BookieId,
-    found: &Found,
+    found: &FoundIdentity,
     known: Option<&str>,
 ) -> Result<Option<Identity>, IdentityError> {
     let bookie = bookie.clone();
     match (found, known) {
-        (Found::Stamped { identity, .. }, Some(known)) if known == identity.instance.to_string() => {
+        (FoundIdentity::Stamped { identity, .. }, Some(known)) if known == identity.instance.to_string() => {
             Ok(Some(identity.clone()))
         }
-        (Found::Stamped { identity, .. }, Some(expected)) => {
+        (FoundIdentity::Stamped { identity, .. }, Some(expected)) => {
             Err(IdentityError::Impostor { bookie, expected: expected.to_owned(), found: identity.instance })
         }
-        (Found::Stamped { data: true, .. }, None) => Err(IdentityError::UnknownToCluster { bookie }),
-        (Found::Empty, Some(_)) => Err(IdentityError::DataLost { bookie }),
-        (Found::Empty | Found::Stamped { data: false, .. }, None) => Ok(None),
+        (FoundIdentity::Stamped { data: true, .. }, None) => Err(IdentityError::UnknownToCluster { bookie }),
+        (FoundIdentity::Empty, Some(_)) => Err(IdentityError::DataLost { bookie }),
+        (FoundIdentity::Empty | FoundIdentity::Stamped { data: false, .. }, None) => Ok(None),
     }
 }
 
-/// The configured id, else the stamped one, else the address.
+/// Selects the bookie id: the configured id if there is one, otherwise the id in the identity files,
+/// otherwise the advertised address.
 fn choose_id(
     configured: Option<BookieId>,
-    found: &Found,
+    found: &FoundIdentity,
     dir: &Path,
     advertised: &str,
 ) -> Result<BookieId, StartError> {
     match (configured, found) {
-        (Some(expected), Found::Stamped { identity, .. }) if identity.bookie != expected => {
+        (Some(expected), FoundIdentity::Stamped { identity, .. }) if identity.bookie != expected => {
             let (dir, found) = (dir.to_owned(), identity.bookie.clone());
             Err(IdentityError::WrongBookie { dir, found, expected }.into())
         }
         (Some(id), _) => Ok(id),
-        (None, Found::Stamped { identity, .. }) => Ok(identity.bookie.clone()),
-        (None, Found::Empty) => BookieId::new(advertised)
-            .map_err(|_| StartError::Config(format!("'{advertised}' cannot be a bookie id: set one"))),
+        (None, FoundIdentity::Stamped { identity, .. }) => Ok(identity.bookie.clone()),
+        (None, FoundIdentity::Empty) => BookieId::new(advertised).map_err(|_| {
+            StartError::Config(format!(
+                "advertised address '{advertised}' is not a valid bookie id; set one with --bookie-id"
+            ))
+        }),
     }
 }
 
-/// The instance that the cluster knows under this id.
+/// Returns the instance id from the bookie's cookie in the metadata store, or `None` if there is no cookie.
 pub(crate) async fn known_instance(
     metadata: &SharedMetadata,
     bookie: &BookieId,
@@ -110,7 +116,7 @@ pub(crate) async fn known_instance(
     let Some(value) = metadata.get(&key).await? else { return Ok(None) };
     let text = std::str::from_utf8(&value.bytes).ok();
     let cookie = text.and_then(|text| Cookie::decode(text).ok());
-    let corrupt = || MetadataError::Corrupt(format!("the cookie at {key} cannot be read"));
+    let corrupt = || MetadataError::Corrupt(format!("the bookie cookie at {key} cannot be parsed"));
     Ok(Some(cookie.and_then(|cookie| cookie.instance_id).ok_or_else(corrupt)?))
 }
 
@@ -130,7 +136,7 @@ async fn put_cookie(
     let put = metadata.put(&layout::cookie(&identity.bookie), cookie.encode().into(), Expect::Missing).await;
     match put {
         Ok(_) => Ok(()),
-        // Another bookie has taken the id meanwhile.
+        // Another bookie has claimed the same id since the cookie was read.
         Err(MetadataError::Conflict { .. }) => {
             let expected = known_instance(metadata, &identity.bookie).await?.unwrap_or_default();
             let (bookie, found) = (identity.bookie.clone(), identity.instance);

@@ -1,4 +1,4 @@
-//! Errors that keep a bookie from starting or end a running one.
+//! Errors that prevent a bookie from starting or that stop a running bookie.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,23 +8,25 @@ use crate::checkpoint;
 use crate::entry_log;
 use crate::journal::ReplayError;
 
-/// A failure after which the bookie answers nothing more: its process must end, and a new start replays the journal.
+/// A failure after which the bookie sends no more responses. The process must exit, and the next start
+/// replays the journal.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum FatalError {
-    /// The journal's write or sync failed. It is never retried: the kernel may have dropped what it could not write.
+    /// A journal write or sync failed. The operation is never retried, because the kernel may have discarded
+    /// the pages that it could not write.
     #[error("the journal cannot be written: {0}")]
     Journal(Arc<io::Error>),
     #[error("an entry log cannot be written: {0}")]
     EntryLog(Arc<entry_log::OpenError>),
     #[error("the checkpoint cannot be replaced: {0}")]
     Checkpoint(Arc<io::Error>),
-    /// A restart would not find what is stored in this directory from now on.
+    /// A data directory has disappeared or was replaced, so a restart would not find data written to it.
     #[error(
-        "data directory {} {problem}: nothing is stored any more, as no restart would find it; bring back the directory, or \
-         mount its volume", dir.display()
+        "data directory {} {problem}; the bookie has stopped storing entries because a restart would not \
+         find them; restore the directory or mount its volume", dir.display()
     )]
     DirectoryLost { dir: PathBuf, problem: &'static str },
-    /// The engine was closed during the call.
+    /// The storage engine was closed during the call.
     #[error("the bookie was stopped")]
     Stopped,
 }
@@ -43,7 +45,7 @@ impl FatalError {
     }
 }
 
-/// Why the stored state cannot be opened.
+/// The reason why the bookie's stored state cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot read or write the data directories: {0}")]

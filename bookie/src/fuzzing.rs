@@ -1,19 +1,21 @@
-//! The request decoder, for tests that feed it noise. Not part of the crate's interface: it may change at any time.
+//! Exposes the request decoder to fuzz tests and property tests. This module is not part of the crate's
+//! stable interface and may change at any time.
 
 use bytes::BufMut;
 
 use crate::server::Inbound;
 
-/// What a connection's decoder made of some bytes.
+/// The result of running a connection's request decoder over some bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decoded {
-    /// Requests understood.
+    /// Number of requests decoded successfully.
     pub requests: usize,
-    /// Why the connection would have been closed.
+    /// The decoding error that would have closed the connection, if any.
     pub error: Option<String>,
 }
 
-/// Feeds a connection's decoder with `pieces`, as reads of a socket bring them, and drops each read's requests.
+/// Feeds `pieces` to a connection's request decoder as if each came from one socket read. The decoded
+/// requests are counted and dropped after each read.
 pub fn decode<'a>(frame_bytes_max: usize, pieces: impl IntoIterator<Item = &'a [u8]>) -> Decoded {
     let mut inbound = Inbound::new(frame_bytes_max);
     let mut decoded = Decoded::default();

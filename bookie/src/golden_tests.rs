@@ -1,5 +1,6 @@
-//! The on-disk formats, byte for byte: every later version of this program must read these files, and as long as it
-//! writes their version, write them. `UPDATE_GOLDEN=1` writes them anew, for a new version.
+//! Checks the on-disk formats byte for byte against golden files. Every later release must read these files,
+//! and must write identical bytes as long as it writes the same format version. Set `UPDATE_GOLDEN=1` to
+//! regenerate the files for a new format version.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::checkpoint::{Checkpoint, Encoder, Head, LedgerRow, LogRow};
 use crate::entry_log::{self, Log};
-use crate::journal::record::{Place, Record};
+use crate::journal::record::{Record, RecordPosition};
 use crate::journal::segment::SegmentHeader;
 use crate::journal::{ReplayError, ReplayFrom, replay};
 use crate::testing::{body, content, instance, memory, overwrite};
@@ -19,14 +20,15 @@ fn path(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "tests", "golden", name].iter().collect()
 }
 
-/// Compares with, or updates, a file of the repository, and gives back what it holds.
+/// Compares `written` with a golden file in the repository (or updates that file), and returns the file's
+/// content.
 fn golden(name: &str, written: &[u8]) -> Vec<u8> {
     let path = path(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, written).unwrap();
     }
     let golden = std::fs::read(&path).unwrap();
-    assert!(golden == written, "{name}: what is written now differs from the recorded version");
+    assert!(golden == written, "{name}: the written bytes differ from the golden file");
     golden
 }
 
@@ -44,7 +46,9 @@ fn journal_segment() {
     let mut bytes = SegmentHeader { instance: instance(), segment: 1, first_sequence: 1 }.encode();
     for (record, sequence) in records().iter().zip(1..) {
         let batch_offset = if sequence > 2 { sequence as u32 - 3 } else { sequence as u32 - 1 };
-        record.encode(Place { segment: 1, sequence, batch_offset }, |part| bytes.extend_from_slice(part));
+        record.encode(RecordPosition { segment: 1, sequence, batch_offset }, |part| {
+            bytes.extend_from_slice(part)
+        });
     }
     let golden = golden("journal-v1.bin", &bytes);
 
@@ -62,7 +66,7 @@ fn journal_segment() {
 
 const LOGGED: [(u64, u64); 4] = [(1, 0), (1, 1), (1, 4), (9, 7)];
 
-/// Opens `bytes` as log 5, which must hold [`LOGGED`].
+/// Opens `bytes` as entry log 5 and checks that it holds the entries in [`LOGGED`].
 fn read_log(storage: &Arc<dyn Storage>, bytes: &[u8]) {
     let path = Path::new("/ledgers").join(entry_log::format::file_name(5));
     overwrite(storage, &path, bytes);

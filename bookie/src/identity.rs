@@ -1,6 +1,7 @@
-//! The identity of data directories: a random instance id, stamped into each directory and bound to the bookie id in
-//! the metadata store. With a wrong or empty directory a bookie would deny entries that it had acknowledged, and take
-//! adds that it had fenced; it must not start.
+//! Manages the identity of the data directories. A random instance id is written to an identity file (a
+//! "stamp") in each directory, and is bound to the bookie id in the metadata store. A bookie must not start
+//! on a wrong or empty directory, because it would report acknowledged entries as missing and accept adds to
+//! ledgers that it had fenced.
 
 use std::fmt;
 use std::io;
@@ -13,12 +14,12 @@ use magnetar_proto_bookkeeper::BookieId;
 
 use crate::files;
 
-/// Format of the stamp and of the whole directory.
+/// Format version of the identity file and of the directory as a whole.
 pub(crate) const FORMAT_VERSION: u32 = 1;
 
 const TITLE: &str = "magnetar bookie directory";
 
-/// Random id of one set of data directories, made at their first start.
+/// The random id of one set of data directories, generated when a bookie first starts on them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct InstanceId([u8; 16]);
 
@@ -55,14 +56,14 @@ impl fmt::Debug for InstanceId {
     }
 }
 
-/// The content of the stamp in every directory of a bookie.
+/// The content of the identity file in each data directory of a bookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) instance: InstanceId,
     pub(crate) bookie: BookieId,
 }
 
-/// Why the data directories cannot be used.
+/// The reason why the data directories cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("cannot use data directory {}: {error}", dir.display())]
@@ -71,20 +72,24 @@ pub enum IdentityError {
     Permission { dir: PathBuf },
     #[error("data directory {} is in use by another process", dir.display())]
     InUse { dir: PathBuf },
-    #[error("data directory {} has format version {version}, newer than this program understands ({FORMAT_VERSION}): use the newer program", dir.display())]
+    #[error("data directory {} has format version {version}, but this program supports only versions up to \
+         {FORMAT_VERSION}: use a newer release", dir.display())]
     Newer { dir: PathBuf, version: u32 },
-    #[error("data directory {} is not empty and was not made by a bookie: choose another directory", dir.display())]
+    #[error("data directory {} is not empty and was not created by a bookie: choose another directory", dir.display())]
     NotOurs { dir: PathBuf },
     #[error("the identity file in {} is damaged", dir.display())]
     Damaged { dir: PathBuf },
     #[error("data directory {} belongs to bookie {found}, not to {expected}", dir.display())]
     WrongBookie { dir: PathBuf, found: BookieId, expected: BookieId },
-    #[error("data directories {} and {} belong to different instances", first.display(), other.display())]
+    #[error("data directories {} and {} belong to different bookie instances", first.display(), other.display())]
     Mixed { first: PathBuf, other: PathBuf },
-    #[error("data directory {} is empty although others of this bookie are not: bring back its data, or, if its disk is lost, remove the directory to start without it", dir.display())]
+    #[error("data directory {} is empty although other directories of this bookie are not: restore its data \
+         or, if its disk is lost, remove the directory to start without it", dir.display())]
     Missing { dir: PathBuf },
     #[error(
-        "bookie {bookie} is known to the cluster, but its data directories are empty: bring back its data, or, when its ledgers were re-replicated, let it begin anew with 'magnetar bookie readmit {bookie}'"
+        "bookie {bookie} is known to the cluster, but its data directories are empty: restore its data or, \
+         once its ledgers have been re-replicated, allow it to start empty with 'magnetar bookie readmit \
+         {bookie}'"
     )]
     DataLost { bookie: BookieId },
     #[error(
@@ -92,18 +97,20 @@ pub enum IdentityError {
     )]
     Impostor { bookie: BookieId, expected: String, found: InstanceId },
     #[error(
-        "the data directories of bookie {bookie} hold data, but the cluster does not know it: is this the right metadata store?"
+        "the data directories of bookie {bookie} hold data, but the cluster does not know it: check that \
+         the bookie is configured with the right metadata store"
     )]
     UnknownToCluster { bookie: BookieId },
 }
 
-/// One data directory and the name of its stamp, which names its role: swapped directories are noticed.
+/// A data directory and the name of its identity file. The file name encodes the directory's role, so that
+/// swapped directories are detected.
 pub(crate) struct DataDir {
     pub(crate) path: PathBuf,
     pub(crate) stamp: String,
 }
 
-/// The directories of a configuration.
+/// Returns the journal directory followed by the ledger directories, each with the name of its identity file.
 pub(crate) fn data_dirs(journal_dir: &Path, ledger_dirs: &[PathBuf]) -> Vec<DataDir> {
     let journal = DataDir { path: journal_dir.to_owned(), stamp: "journal.identity".into() };
     let ledgers = ledger_dirs.iter().enumerate();
@@ -112,12 +119,12 @@ pub(crate) fn data_dirs(journal_dir: &Path, ledger_dirs: &[PathBuf]) -> Vec<Data
     std::iter::once(journal).chain(ledgers).collect()
 }
 
-/// The stamps of all directories.
+/// The identity found in the data directories.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// None has a stamp, and all are empty.
+pub(crate) enum FoundIdentity {
+    /// No directory has an identity file, and all directories are empty.
     Empty,
-    /// All have the same stamp. Without `data` they were stamped but never used.
+    /// All identity files agree. `data` is false if the directories were initialised but never used.
     Stamped { identity: Identity, data: bool },
 }
 
@@ -132,7 +139,8 @@ impl DataDir {
         }
     }
 
-    /// The stamp, and whether the directory holds anything else. Blocks.
+    /// Returns the identity stored in this directory, if any, and whether the directory holds any data files.
+    /// Blocks on disk I/O.
     pub(crate) fn inspect(&self, storage: &dyn Storage) -> Result<(Option<Identity>, bool), IdentityError> {
         let names = storage.list(&self.path).map_err(|error| self.io(error))?;
         let data = names.iter().any(|name| {
@@ -146,13 +154,13 @@ impl DataDir {
         let file = storage.open(&self.path.join(&self.stamp)).map_err(|error| self.io(error))?;
         let bytes = files::read(&*file).map_err(|error| self.io(error))?;
         let identity = parse(&bytes).map_err(|problem| match problem {
-            Problem::Damaged => IdentityError::Damaged { dir: self.path.clone() },
-            Problem::Newer(version) => IdentityError::Newer { dir: self.path.clone(), version },
+            ParseError::Damaged => IdentityError::Damaged { dir: self.path.clone() },
+            ParseError::Newer(version) => IdentityError::Newer { dir: self.path.clone(), version },
         })?;
         Ok((Some(identity), data))
     }
 
-    /// Replaces the stamp; durable when this returns. Blocks.
+    /// Replaces the identity file. The new file is durable when this returns. Blocks on disk I/O.
     pub(crate) fn write_stamp(&self, storage: &dyn Storage, identity: &Identity) -> io::Result<()> {
         files::replace(storage, &self.path, &self.stamp, encode(identity).as_bytes())
     }
@@ -161,17 +169,19 @@ impl DataDir {
 /// Name of the file that a running bookie keeps locked in each of its directories.
 pub(crate) const LOCK: &str = "LOCK";
 
-/// Files that an unused directory may have; the second stands in the root of a fresh ext4 mount.
+/// File names that do not count as data. `lost+found` exists in the root of every new ext4 file system.
 const IGNORED: [&str; 2] = [LOCK, "lost+found"];
 
-/// The directories of a running bookie; another process cannot take them until this is dropped.
+/// Locks on the data directories of a running bookie. No other process can use the directories until this
+/// value is dropped.
 pub(crate) struct Locks {
     _locks: Vec<Box<dyn DirLock>>,
 }
 
-/// The directories to start with: without ledger directories that are gone or cannot be read, as long as there is
-/// another one of this bookie. A directory that exists but is empty stays: the operator who replaced a disk removes its
-/// directory to start without it. Blocks.
+/// Returns the directories that the bookie starts with. Ledger directories that are missing or unreadable are
+/// left out, provided that at least one ledger directory has its identity file. An existing but empty
+/// directory is kept: after replacing a disk, the operator must remove the directory to start without it.
+/// Blocks on disk I/O.
 pub(crate) fn present(storage: &dyn Storage, dirs: Vec<DataDir>) -> Vec<DataDir> {
     let listed: Vec<_> = dirs.iter().map(|dir| storage.list(&dir.path)).collect();
     let stamped =
@@ -181,7 +191,8 @@ pub(crate) fn present(storage: &dyn Storage, dirs: Vec<DataDir>) -> Vec<DataDir>
     }
     let lost = |at: usize| {
         let Err(error) = &listed[at] else { return false };
-        // These errors come from a mistake of the operator, who must learn of it, not from a dead disk.
+        // These errors indicate a configuration mistake rather than a failed disk, so the operator must see
+        // them.
         let mistake = matches!(
             error.kind(),
             io::ErrorKind::PermissionDenied
@@ -194,7 +205,7 @@ pub(crate) fn present(storage: &dyn Storage, dirs: Vec<DataDir>) -> Vec<DataDir>
     dirs.into_iter().zip(lost).filter(|(_, lost)| !lost).map(|(dir, _)| dir).collect()
 }
 
-/// Makes the directories if they do not exist and locks each of them. Blocks.
+/// Creates the directories if they do not exist, and locks each directory. Blocks on disk I/O.
 pub(crate) fn lock(storage: &Arc<dyn Storage>, dirs: &[DataDir]) -> Result<Locks, IdentityError> {
     let mut locks = Vec::new();
     for (at, dir) in dirs.iter().enumerate() {
@@ -210,8 +221,8 @@ pub(crate) fn lock(storage: &Arc<dyn Storage>, dirs: &[DataDir]) -> Result<Locks
     Ok(Locks { _locks: locks })
 }
 
-/// Reads the stamps of directories that exist. Blocks.
-pub(crate) fn inspect(storage: &Arc<dyn Storage>, dirs: &[DataDir]) -> Result<Found, IdentityError> {
+/// Reads the identity files of the existing directories and checks that they agree. Blocks on disk I/O.
+pub(crate) fn inspect(storage: &Arc<dyn Storage>, dirs: &[DataDir]) -> Result<FoundIdentity, IdentityError> {
     let mut stamped: Option<(Identity, &Path)> = None;
     let mut unstamped = None;
     let mut holds_data = false;
@@ -231,15 +242,16 @@ pub(crate) fn inspect(storage: &Arc<dyn Storage>, dirs: &[DataDir]) -> Result<Fo
         holds_data |= data;
     }
     match (stamped, unstamped) {
-        (None, _) => Ok(Found::Empty),
-        // A crash interrupted the stamping, before anything was stored.
-        (Some((identity, _)), Some(_)) if !holds_data => Ok(Found::Stamped { identity, data: false }),
+        (None, _) => Ok(FoundIdentity::Empty),
+        // A crash interrupted the writing of the identity files, before any data was stored.
+        (Some((identity, _)), Some(_)) if !holds_data => Ok(FoundIdentity::Stamped { identity, data: false }),
         (Some(_), Some(dir)) => Err(IdentityError::Missing { dir: dir.path.clone() }),
-        (Some((identity, _)), None) => Ok(Found::Stamped { identity, data: holds_data }),
+        (Some((identity, _)), None) => Ok(FoundIdentity::Stamped { identity, data: holds_data }),
     }
 }
 
-/// Whether the directory has the stamp of any role: several roles may use the same path.
+/// Returns whether the directory has the identity file of any of its roles. The journal and the ledger
+/// directories may share a path.
 fn is_ours(storage: &dyn Storage, dirs: &[DataDir], dir: &DataDir) -> Result<bool, IdentityError> {
     let roles = dirs.iter().filter(|other| other.path == dir.path);
     for stamp in roles.map(|role| role.path.join(&role.stamp)) {
@@ -250,8 +262,9 @@ fn is_ours(storage: &dyn Storage, dirs: &[DataDir], dir: &DataDir) -> Result<boo
     Ok(false)
 }
 
-/// Refuses directories with files of other programs, before anything is put into them. Blocks.
-pub(crate) fn refuse_foreign(storage: &dyn Storage, dirs: &[DataDir]) -> Result<(), IdentityError> {
+/// Returns an error if a directory holds another program's files. Runs before the bookie writes anything to
+/// the directories. Blocks on disk I/O.
+pub(crate) fn reject_foreign_dirs(storage: &dyn Storage, dirs: &[DataDir]) -> Result<(), IdentityError> {
     for dir in dirs {
         // Missing or unreadable directories are reported when they are created and locked.
         let Ok((None, true)) = dir.inspect(storage) else { continue };
@@ -262,7 +275,7 @@ pub(crate) fn refuse_foreign(storage: &dyn Storage, dirs: &[DataDir]) -> Result<
     Ok(())
 }
 
-/// Stamps every directory; durable when this returns. Blocks.
+/// Writes the identity file to every directory. The files are durable when this returns. Blocks on disk I/O.
 pub(crate) fn stamp(
     storage: &Arc<dyn Storage>,
     dirs: &[DataDir],
@@ -274,28 +287,28 @@ pub(crate) fn stamp(
     Ok(())
 }
 
-/// The stamp's bytes.
+/// Returns the text of the identity file.
 pub(crate) fn encode(identity: &Identity) -> String {
     format!("{TITLE}\nformat {FORMAT_VERSION}\ninstance {}\nbookie {}\n", identity.instance, identity.bookie)
 }
 
-enum Problem {
+enum ParseError {
     Damaged,
     Newer(u32),
 }
 
-fn parse(bytes: &[u8]) -> Result<Identity, Problem> {
-    let text = std::str::from_utf8(bytes).map_err(|_| Problem::Damaged)?;
+fn parse(bytes: &[u8]) -> Result<Identity, ParseError> {
+    let text = std::str::from_utf8(bytes).map_err(|_| ParseError::Damaged)?;
     let mut lines = text.lines();
     if lines.next() != Some(TITLE) {
-        return Err(Problem::Damaged);
+        return Err(ParseError::Damaged);
     }
     let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ').map(str::to_owned);
-    let version = field("format").and_then(|text| text.parse().ok()).ok_or(Problem::Damaged)?;
+    let version = field("format").and_then(|text| text.parse().ok()).ok_or(ParseError::Damaged)?;
     if version > FORMAT_VERSION {
-        return Err(Problem::Newer(version));
+        return Err(ParseError::Newer(version));
     }
-    let instance = field("instance").and_then(|text| InstanceId::parse(&text)).ok_or(Problem::Damaged)?;
-    let bookie = field("bookie").and_then(|text| BookieId::new(&text).ok()).ok_or(Problem::Damaged)?;
+    let instance = field("instance").and_then(|text| InstanceId::parse(&text)).ok_or(ParseError::Damaged)?;
+    let bookie = field("bookie").and_then(|text| BookieId::new(&text).ok()).ok_or(ParseError::Damaged)?;
     Ok(Identity { instance, bookie })
 }

@@ -1,6 +1,7 @@
-//! The storage server: keeps entries of ledgers and never loses one it has acknowledged; speaks the BookKeeper wire
-//! protocol. `deploy` starts it; other crates reach it over the wire only. It must never know what entries mean, who
-//! leads a topic, or how many copies of an entry exist on other bookies.
+//! The storage server. A bookie stores ledger entries, never loses an entry that it has acknowledged, and
+//! speaks the BookKeeper wire protocol. The `deploy` crate starts it; other crates reach it only over the
+//! network. This crate must never know what entries mean, which broker owns a topic, or how many replicas of
+//! an entry exist on other bookies.
 
 mod bookie;
 mod cache;
@@ -29,7 +30,8 @@ pub mod simulated;
 #[cfg(test)]
 mod testing;
 
-/// Messages, client and server of the control service, generated from `bookie_control.proto`, which explains them.
+/// Messages, client and server of the gRPC control service, generated from `bookie_control.proto`, which
+/// documents them.
 #[allow(unreachable_pub, unused_qualifications, clippy::all, reason = "generated")]
 pub mod control_api {
     tonic::include_proto!("magnetar.bookie.control.v1");
@@ -37,7 +39,7 @@ pub mod control_api {
 
 pub use self::bookie::{Bookie, FoundDamage, StartError, Welcome};
 pub use self::checkpoint::{FormatError as CheckpointFormatError, ReadError as CheckpointError};
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "released names stay available at these paths")]
 pub use self::compat::{LedgerReport, LogReport, ScrubCounts, SpaceReport};
 pub use self::config::Config;
 pub use self::engine::{Mode, ReadOnlyReason};

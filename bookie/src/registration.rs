@@ -1,5 +1,6 @@
-//! Keeps the bookie registered in the metadata store while it serves, as writable or read-only. It must never say
-//! writable while the engine refuses adds for longer than one write to the store takes.
+//! Keeps the bookie registered in the metadata store, as writable or read-only, while it serves requests.
+//! When the engine starts to reject adds, the registration must change to read-only within the time of one
+//! metadata write.
 
 use std::time::Duration;
 
@@ -12,11 +13,11 @@ use tokio::task::JoinHandle;
 
 use crate::engine::Mode;
 
-/// Pause before the next try when the metadata store cannot be reached: short against a lease, and no load for the
-/// store.
-const RETRY: Duration = Duration::from_secs(1);
+/// Delay before a failed registration is retried. The delay is short compared with the lease, and long enough
+/// not to load the metadata store.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A live announcement.
+/// A handle to the task that keeps the bookie registered.
 pub(crate) struct Registration {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
@@ -32,7 +33,7 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
-    /// Announces the bookie under a lease, as its mode is now.
+    /// Registers the bookie under `lease`, as writable or read-only according to its current mode.
     async fn announce(&mut self, lease: &Lease) -> Result<(), MetadataError> {
         let read_only = self.mode.borrow_and_update().is_read_only();
         let (metadata, bookie, service) = (&self.metadata, &self.bookie, &self.service);
@@ -43,22 +44,23 @@ impl Announcement {
         }
     }
 
-    /// Announces the bookie under a new lease.
+    /// Acquires a new lease and registers the bookie under it.
     async fn register(&mut self) -> Result<Lease, MetadataError> {
         let lease = self.metadata.grant_lease(self.ttl).await?;
         self.announce(&lease).await?;
         Ok(lease)
     }
 
-    /// Announces the bookie, and again whenever its mode changes or its lease is lost, until stopped.
+    /// Registers the bookie, and spawns a task that registers it again whenever its mode changes or its lease
+    /// is lost.
     pub(crate) async fn start(mut self) -> Result<Registration, MetadataError> {
         let lease = self.register().await?;
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(self.keep(lease, stopped));
+        let task = tokio::spawn(self.keep_registered(lease, stopped));
         Ok(Registration { stop, task })
     }
 
-    async fn keep(mut self, mut lease: Lease, mut stopped: oneshot::Receiver<()>) {
+    async fn keep_registered(mut self, mut lease: Lease, mut stopped: oneshot::Receiver<()>) {
         loop {
             let mut mode = self.mode.clone();
             tokio::select! {
@@ -72,22 +74,24 @@ impl Announcement {
                         tracing::info!(bookie = %self.bookie, %mode, "announced");
                         continue;
                     }
-                    // Whether it was written or not: a registration under a new lease replaces it.
-                    Err(error) => tracing::warn!(bookie = %self.bookie, %error, "cannot announce the changed mode"),
+                    // The write may or may not have been applied. Registering under a new lease overwrites it
+                    // in either case.
+                    Err(error) => tracing::warn!(bookie = %self.bookie, %error, "could not update the bookie's registration with its new mode; registering under a \
+                         new lease"),
                 },
                 () = lease.lost() => {}
             }
-            tracing::warn!(bookie = %self.bookie, "registering again");
+            tracing::warn!(bookie = %self.bookie, "the bookie's registration is lost or out of date; registering again");
             lease = loop {
                 match self.register().await {
                     Ok(lease) => break lease,
                     Err(error) => {
-                        tracing::warn!(bookie = %self.bookie, %error, "cannot register; trying again")
+                        tracing::warn!(bookie = %self.bookie, %error, "could not register the bookie in the metadata store; retrying")
                     }
                 }
                 tokio::select! {
                     _ = &mut stopped => return,
-                    () = self.clock.sleep(RETRY) => {}
+                    () = self.clock.sleep(RETRY_DELAY) => {}
                 }
             };
         }
@@ -95,9 +99,10 @@ impl Announcement {
 }
 
 impl Registration {
-    /// Takes the bookie off the list; returns when that is done or the metadata store gave up.
+    /// Unregisters the bookie. Returns when the lease has been revoked or the request to the metadata store
+    /// has failed.
     pub(crate) async fn stop(self) {
-        // Without a receiver the task has ended already.
+        // The send fails only if the task has already ended.
         let _ = self.stop.send(());
         let _ = self.task.await;
     }

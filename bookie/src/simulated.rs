@@ -1,7 +1,8 @@
-//! A whole bookie in the caller's thread, for simulations: the journal is synced and the write cache flushed only when
-//! the caller says so. Not part of the crate's interface: it may change at any time.
+//! Runs a whole bookie on the caller's thread, for simulations. The journal is synced and the write cache is
+//! flushed only when the caller requests it. This module is not part of the crate's stable interface and may
+//! change at any time.
 //!
-//! It has no sockets, threads, garbage collection, control ports and registration.
+//! The simulated bookie has no sockets, threads, garbage collection, control ports or registration.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,34 +17,37 @@ use magnetar_proto_bookkeeper::v2::{Request, Response, encode_request};
 use crate::bookie::StartError;
 use crate::cookie;
 use crate::engine::{Disk, Engine, Limits};
-use crate::identity::{self, Found, Identity, InstanceId, Locks};
+use crate::identity::{self, FoundIdentity, Identity, InstanceId, Locks};
 use crate::journal::DeviceOptions;
 use crate::metrics::Metrics;
 use crate::server::{Call, SteppedServer, complete};
 
-/// Where the journal lies in the bookie's storage.
+/// Path of the journal directory in the simulated bookie's storage.
 pub const JOURNAL: &str = "/journal";
-/// Where the entry logs lie.
+/// Path of the entry log directory in the simulated bookie's storage.
 pub const LEDGERS: &str = "/ledgers";
 
 const WRITE_CACHE_BYTES: usize = 1 << 20;
 const READ_CACHE_BYTES: usize = 64 << 10;
 const JOURNAL_BYTES: u64 = 64 << 20;
-/// Small, so that segments end within a short run.
+/// Journal segment size. The size is small so that segments roll over during a short simulation.
 const SEGMENT_BYTES: u64 = 8 << 10;
 
-/// See the module. Dropping it is a crash of the process; what that does to the disk is up to the storage.
+/// A bookie that a simulation drives step by step on its own thread. Dropping the value simulates a process
+/// crash; the storage implementation decides what the crash does to unsynced data.
 pub struct SteppedBookie {
     server: SteppedServer,
-    /// Requests without an answer, each with its tag.
+    /// Requests that have no response yet, each with the caller's tag.
     waiting: Vec<(u64, Call)>,
     _locks: Locks,
 }
 
 impl SteppedBookie {
-    /// Starts on what `storage` holds, as `bookie`. `cookie` is what the cluster remembers of this bookie: its instance,
-    /// set at the first start. Directories that are not that instance's are refused. Not `synced`: what is acknowledged
-    /// is lost in a power cut, as with the setting `journal_unsafe_no_sync`.
+    /// Starts the bookie with the id `bookie` on the data in `storage`.
+    ///
+    /// `cookie` stands in for the cookie in the metadata store. The first start sets it to the instance id,
+    /// and later starts reject directories of a different instance. If `synced` is false, a power failure
+    /// loses acknowledged entries, as with `journal_unsafe_no_sync`.
     pub fn start(
         storage: Arc<dyn Storage>,
         bookie: &BookieId,
@@ -57,12 +61,12 @@ impl SteppedBookie {
         let dirs = identity::present(&*storage, dirs);
         let locks = identity::lock(&storage, &dirs)?;
         let found = identity::inspect(&storage, &dirs)?;
-        let identity = match cookie::judge(bookie, &found, cookie.as_deref())? {
+        let identity = match cookie::check_identity(bookie, &found, cookie.as_deref())? {
             Some(identity) => identity,
             None => {
                 let instance = match found {
-                    Found::Stamped { identity, .. } => identity.instance,
-                    Found::Empty => InstanceId::random(random),
+                    FoundIdentity::Stamped { identity, .. } => identity.instance,
+                    FoundIdentity::Empty => InstanceId::random(random),
                 };
                 let identity = Identity { instance, bookie: bookie.clone() };
                 identity::stamp(&storage, &dirs, &identity)?;
@@ -86,7 +90,8 @@ impl SteppedBookie {
         Ok(Self { server: SteppedServer::new(engine, clock), waiting: Vec::new(), _locks: locks })
     }
 
-    /// Takes a request. `None`: it is answered under `tag` by a later [`sync`](Self::sync), if ever.
+    /// Handles a request. Returns `None` if the response is not ready; a later [`sync`](Self::sync) may then
+    /// return the response under `tag`.
     pub fn handle(&mut self, tag: u64, request: &Request) -> Option<Response> {
         let mut frame = BytesMut::new();
         encode_request(request, &mut frame);
@@ -99,13 +104,13 @@ impl SteppedBookie {
         answer
     }
 
-    /// Whether requests wait for a sync.
+    /// Returns whether any request is waiting for a journal sync.
     pub fn is_owing(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Writes and syncs what has been accepted, and gives the answers that waited for it. After a failed write or sync
-    /// there are none, ever: see [`has_failed`](Self::has_failed).
+    /// Writes and syncs all accepted records, and returns the responses that were waiting for the sync. After
+    /// a failed write or sync, no such response is ever returned; see [`has_failed`](Self::has_failed).
     pub fn sync(&mut self) -> Vec<(u64, Response)> {
         while self.server.engine().step_journal() {}
         let mut answers = Vec::new();
@@ -118,8 +123,8 @@ impl SteppedBookie {
         answers
     }
 
-    /// Writes the write cache into an entry log, checkpoints and frees journal segments. Syncs the journal first, which
-    /// must not have failed.
+    /// Syncs the journal and, unless the bookie has failed, flushes the write cache to an entry log, writes a
+    /// checkpoint and frees journal segments. Returns the responses that were waiting for the sync.
     pub fn flush(&mut self) -> Vec<(u64, Response)> {
         let answers = self.sync();
         if !self.has_failed()
@@ -130,7 +135,7 @@ impl SteppedBookie {
         answers
     }
 
-    /// The process must end.
+    /// Returns whether the bookie has had a fatal error, after which a real process would exit.
     pub fn has_failed(&self) -> bool {
         self.server.engine().failure().borrow().is_some()
     }

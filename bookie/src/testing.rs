@@ -1,4 +1,5 @@
-//! What the unit tests of several modules share: files to damage, and entries to store.
+//! Helpers shared by the unit tests of several modules, for building entries and for reading and damaging
+//! files.
 
 mod store;
 
@@ -11,7 +12,7 @@ use magnetar_common::storage::{MemoryStorage, Storage};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::engine::Add;
-use crate::files::create_afresh;
+use crate::files::create_replacing;
 use crate::identity::InstanceId;
 use crate::metrics::Metrics;
 
@@ -19,7 +20,7 @@ pub(crate) use self::store::{BODY_BYTES, JOURNAL, LEDGERS, Store, copy_of, log_b
 
 pub(crate) const KEY: [u8; 20] = [1; 20];
 
-/// Metrics that no test reads.
+/// Returns a metrics registry for tests that do not check metrics.
 pub(crate) fn metrics() -> Arc<Metrics> {
     Metrics::new(Arc::new(SystemClock::default()))
 }
@@ -36,7 +37,7 @@ pub(crate) fn memory(dirs: &[&str]) -> Arc<dyn Storage> {
     storage
 }
 
-/// An entry body whose payload tells ledger and entry.
+/// Returns an entry body whose payload contains the ledger id and the entry id.
 pub(crate) fn body(ledger: u64, entry: u64) -> Bytes {
     let mut body = BytesMut::new();
     body.put_u64(ledger);
@@ -63,15 +64,15 @@ pub(crate) fn content(storage: &Arc<dyn Storage>, path: &Path) -> Vec<u8> {
     crate::files::read(&*storage.open(path).unwrap()).unwrap()
 }
 
-/// Replaces a file's content, durably.
+/// Replaces a file's content and syncs the file and its directory.
 pub(crate) fn overwrite(storage: &Arc<dyn Storage>, path: &Path, bytes: &[u8]) {
-    let file = create_afresh(&**storage, path).unwrap();
+    let file = create_replacing(&**storage, path).unwrap();
     file.write_all_at(bytes, 0).unwrap();
     file.sync_data().unwrap();
     storage.sync_dir(path.parent().unwrap()).unwrap();
 }
 
-/// The files of a directory whose names end in `suffix`.
+/// Returns the sorted paths of the files in `dir` whose names end in `suffix`.
 pub(crate) fn files(storage: &Arc<dyn Storage>, dir: &str, suffix: &str) -> Vec<PathBuf> {
     let names = storage.list(Path::new(dir)).unwrap();
     let mut paths: Vec<_> =

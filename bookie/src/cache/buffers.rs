@@ -1,44 +1,46 @@
-//! A pool of buffers for large reads: the kernel would map, zero and unmap fresh memory of that size for every read.
+//! Pools the buffers for large reads. Without the pool, the kernel would map, zero and unmap memory for every
+//! such read.
 
 use std::sync::{Arc, Mutex};
 
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer};
 
-/// Reads up to this size use memory of the pool; the alignment of both ends comes on top.
+/// Maximum size of a read that uses a pooled buffer, excluding the alignment padding at both ends.
 pub(crate) const POOLED_BYTES: usize = 1 << 20;
 
-/// Capacity of the pool's buffers.
+/// Capacity of each pooled buffer, including the alignment padding.
 const POOLED_CAPACITY: usize = POOLED_BYTES + 2 * ALIGNMENT;
 
-/// Reads of at least this size use it too.
+/// Minimum size of a read that uses a pooled buffer.
 const POOLED_BYTES_MIN: usize = POOLED_BYTES / 2;
 
-/// Free buffers kept: as many as are typically under way at once.
+/// Maximum number of free buffers kept in the pool. This matches the typical number of concurrent large
+/// reads.
 const FREE_MAX: usize = 8;
 
-/// See the module.
+/// A pool of aligned buffers for large reads.
 #[derive(Default)]
-pub(crate) struct Buffers {
+pub(crate) struct BufferPool {
     free: Mutex<Vec<AlignedBuffer>>,
 }
 
-/// Aligned memory; goes back to the pool when dropped.
+/// An aligned buffer. A pooled buffer returns to its pool when dropped.
 pub(crate) struct Buffer {
     bytes: AlignedBuffer,
-    home: Option<Arc<Buffers>>,
+    pool: Option<Arc<BufferPool>>,
 }
 
-impl Buffers {
-    /// A buffer of `len` bytes with undefined content.
+impl BufferPool {
+    /// Returns a buffer of `len` bytes with unspecified content.
     pub(crate) fn take(self: &Arc<Self>, len: usize) -> Buffer {
         let pooled = Self::is_pooled(len);
         let free = if pooled { self.lock().pop() } else { None };
         let mut bytes = free.unwrap_or_else(|| AlignedBuffer::with_capacity(Self::capacity(len)));
         bytes.resize_stale(len);
-        Buffer { bytes, home: pooled.then(|| self.clone()) }
+        Buffer { bytes, pool: pooled.then(|| self.clone()) }
     }
 
-    /// What a buffer of `len` bytes takes of the process's memory.
+    /// Returns the number of bytes allocated for a buffer of `len` bytes.
     pub(crate) fn capacity(len: usize) -> usize {
         if Self::is_pooled(len) { POOLED_CAPACITY } else { len.next_multiple_of(ALIGNMENT) }
     }
@@ -48,7 +50,7 @@ impl Buffers {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<AlignedBuffer>> {
-        self.free.lock().expect("nothing panics while holding the free buffers")
+        self.free.lock().expect("the buffer pool lock is not poisoned")
     }
 }
 
@@ -66,8 +68,8 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if let Some(home) = &self.home {
-            let mut free = home.lock();
+        if let Some(pool) = &self.pool {
+            let mut free = pool.lock();
             if free.len() < FREE_MAX {
                 free.push(std::mem::take(&mut self.bytes));
             }
@@ -80,8 +82,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_buffer_is_used_again_and_a_small_one_given_back() {
-        let buffers = Arc::new(Buffers::default());
+    fn a_large_buffer_is_reused_and_a_small_one_is_freed() {
+        let buffers = Arc::new(BufferPool::default());
         let first = buffers.take(POOLED_BYTES);
         let at = first.as_ref().as_ptr();
         drop(first);

@@ -1,4 +1,4 @@
-//! One generation of the write cache: entries by ledger, in entry order.
+//! One generation of the write cache, with its entries grouped by ledger and sorted by entry id.
 
 use std::collections::HashMap;
 
@@ -6,18 +6,19 @@ use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// See the module. It never changes once it is being flushed.
+/// The entries accepted between two flushes. A generation is immutable once its flush has started.
 #[derive(Default)]
 pub(crate) struct Generation {
     ledgers: HashMap<LedgerId, Vec<(EntryId, Bytes)>>,
-    /// How many entries that is.
+    /// Total number of entries in `ledgers`.
     entries: u64,
-    /// The room that these entries take, given back when the generation is dropped.
-    room: Option<OwnedSemaphorePermit>,
+    /// The write cache capacity reserved for these entries. The capacity is released when the generation is
+    /// dropped.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Generation {
-    /// Adds an entry; a second one with the same id replaces the first.
+    /// Inserts an entry, replacing any earlier entry with the same id.
     pub(crate) fn insert(&mut self, ledger: LedgerId, entry: EntryId, body: Bytes) {
         let entries = self.ledgers.entry(ledger).or_default();
         self.entries += 1;
@@ -39,17 +40,17 @@ impl Generation {
         Some(&entries[at].1)
     }
 
-    /// Takes over the room that new entries were admitted with.
-    pub(crate) fn hold(&mut self, room: OwnedSemaphorePermit) {
-        match &mut self.room {
-            Some(held) => held.merge(room),
-            None => self.room = Some(room),
+    /// Takes ownership of the write cache permit that was acquired for newly inserted entries.
+    pub(crate) fn hold(&mut self, permit: OwnedSemaphorePermit) {
+        match &mut self.permit {
+            Some(held) => held.merge(permit),
+            None => self.permit = Some(permit),
         }
     }
 
-    /// Bytes of room held.
+    /// Returns the number of bytes of write cache capacity that this generation holds.
     pub(crate) fn bytes(&self) -> usize {
-        self.room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
     pub(crate) fn entries(&self) -> u64 {
@@ -60,17 +61,18 @@ impl Generation {
         self.ledgers.is_empty()
     }
 
-    /// The entry ids held of a ledger, ascending.
+    /// Returns the ids of a ledger's entries in this generation, in ascending order.
     pub(crate) fn entries_of(&self, ledger: LedgerId) -> impl Iterator<Item = EntryId> + '_ {
         self.ledgers.get(&ledger).into_iter().flatten().map(|(entry, _)| *entry)
     }
 
-    /// Forgets a ledger's entries; their room is given back with the generation.
+    /// Removes a ledger's entries. Their write cache capacity is released only when the generation is
+    /// dropped.
     pub(crate) fn remove(&mut self, ledger: LedgerId) {
         self.entries -= self.ledgers.remove(&ledger).map_or(0, |entries| entries.len() as u64);
     }
 
-    /// All entries ascending by (ledger, entry).
+    /// Returns all entries, sorted by ledger id and then by entry id.
     pub(crate) fn sorted(&self) -> impl Iterator<Item = (LedgerId, EntryId, Bytes)> + '_ {
         let mut ledgers: Vec<_> = self.ledgers.iter().collect();
         ledgers.sort_unstable_by_key(|(ledger, _)| **ledger);

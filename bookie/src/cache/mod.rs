@@ -1,6 +1,7 @@
-//! The write cache: every accepted entry that no entry log holds yet; and the read cache beside it (see `read_cache`).
-//! The engine fills it and reads from it; the flush thread takes it a generation at a time. It must never grow beyond
-//! its room: adds wait for a permit first, outside of any lock.
+//! The write cache, which holds every accepted entry that is not yet in an entry log, and the read cache (see
+//! `read_cache`). The engine inserts into the write cache and reads from it, and the flush thread writes it
+//! out one generation at a time. The write cache must never exceed its capacity, so an add first waits for a
+//! permit, outside any lock.
 
 mod buffers;
 mod generation;
@@ -15,12 +16,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-pub(crate) use self::buffers::{Buffers, POOLED_BYTES};
+pub(crate) use self::buffers::{BufferPool, POOLED_BYTES};
 pub(crate) use self::generation::Generation;
 pub(crate) use self::read_cache::{Found, ReadAhead, ReadCache};
-pub(crate) use self::span::{Filling, Key, Span};
+pub(crate) use self::span::{Key, Span, SpanFiller};
 
-/// Two generations: `active` takes entries, `flushing` is only read while it is written to a log.
+/// The two generations of the write cache. `active` receives new entries. `flushing` is read-only while it is
+/// being written to an entry log.
 #[derive(Default)]
 pub(crate) struct WriteCache {
     pub(crate) active: Generation,
@@ -33,27 +35,32 @@ impl WriteCache {
         self.active.get(ledger, entry).or_else(flushing)
     }
 
-    /// Bytes of room held, and entries, of both generations.
+    /// Returns the reserved bytes and the number of entries, summed over both generations.
     pub(crate) fn size(&self) -> (u64, u64) {
         let flushing = self.flushing.as_deref().into_iter();
         let generations = std::iter::once(&self.active).chain(flushing);
         generations.fold((0, 0), |sum, g| (sum.0 + g.bytes() as u64, sum.1 + g.entries()))
     }
 
-    /// Makes the active generation the flushing one. The one before must have been released.
+    /// Turns the active generation into the flushing generation and returns it. The previous flushing
+    /// generation must have been released.
     pub(crate) fn swap(&mut self) -> Arc<Generation> {
-        assert!(self.flushing.is_none(), "one flush at a time");
+        assert!(
+            self.flushing.is_none(),
+            "the previous generation must be released before the next flush starts"
+        );
         let generation = Arc::new(std::mem::take(&mut self.active));
         self.flushing = Some(generation.clone());
         generation
     }
 
-    /// Returns it, so that the caller can free its memory outside of the lock.
+    /// Removes the flushing generation and returns it, so that the caller can free its memory outside the
+    /// lock.
     pub(crate) fn release(&mut self) -> Option<Arc<Generation>> {
         self.flushing.take()
     }
 
-    /// The entry ids held of a ledger, in no particular order, with repeats.
+    /// Returns the ids of a ledger's cached entries, in no particular order and possibly with duplicates.
     pub(crate) fn entries_of(&self, ledger: LedgerId) -> impl Iterator<Item = EntryId> + '_ {
         let flushing = self.flushing.as_deref().into_iter().flat_map(move |g| g.entries_of(ledger));
         self.active.entries_of(ledger).chain(flushing)

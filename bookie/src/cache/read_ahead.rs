@@ -1,8 +1,9 @@
-//! Detects sequential readers, and decides how far ahead of them to read.
+//! Detects sequential readers and decides how far to read ahead for them.
 //!
-//! Requests do not name their reader: a cursor stands for requests that follow each other. The more of them, the more
-//! is read at once, from [`WINDOW_MIN`] to [`WINDOW_MAX`], and several such windows ahead. Plain state, no clock and no
-//! disk: the cache calls it under its lock.
+//! Requests do not identify their reader, so a cursor tracks each sequence of consecutive reads. As the
+//! sequence gets longer, the read size grows from [`WINDOW_MIN`] to [`WINDOW_MAX`], and several such windows
+//! are read ahead. This module uses no clock and does no I/O. The read cache calls it while holding the cache
+//! lock.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -11,44 +12,44 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use super::span::Span;
 use crate::cache::POOLED_BYTES;
 
-/// Read at once after two consecutive reads.
+/// Initial read-ahead size, used after two consecutive reads.
 const WINDOW_MIN: usize = 64 << 10;
-/// A device gives nearly all of its bandwidth at this size.
+/// Maximum size of one read. A disk reaches nearly its full bandwidth at this size.
 const WINDOW_MAX: usize = POOLED_BYTES;
-/// Windows read or being read ahead of a reader.
+/// Maximum number of windows that are cached or being read ahead of one reader.
 const WINDOWS_AHEAD: usize = 4;
-/// Cursors of one ledger.
+/// Maximum number of read-ahead cursors per ledger.
 const CURSORS_PER_LEDGER: usize = 4;
-/// A cursor that was not used while so many spans were handed out counts as abandoned.
+/// Number of cache lookups after which an unused cursor is considered abandoned.
 const IDLE_MAX: u64 = 4096;
-/// Cursors in all; abandoned ones are dropped first.
+/// Maximum number of read-ahead cursors across all ledgers. Abandoned cursors are dropped first.
 const CURSORS_MAX: usize = 1024;
 
-/// One reader. `from <= next`.
+/// The read-ahead state of one sequential reader. Invariant: `from <= next`.
 #[derive(Debug)]
 struct Cursor {
-    /// Beginning of the span that was handed out last.
+    /// The first entry of the span that was last returned to the reader.
     from: EntryId,
-    /// The entry behind the last span read, being read or planned.
+    /// The first entry after the last span that has been read, is being read or is planned.
     next: EntryId,
-    /// Bytes to read at once.
+    /// Current size of one read, in bytes.
     window: usize,
-    /// Spans from `from` (exclusive) up to `next`.
+    /// The first entry and the size of each span that starts after `from` and before `next`.
     ahead: VecDeque<(EntryId, usize)>,
-    /// A thread is finding out how far the span from `next` on goes.
+    /// Whether a thread is determining the length of the span that starts at `next`.
     planning: bool,
-    /// Nothing is on disk from `next` on, or it cannot be read.
+    /// Whether read-ahead has stopped because entry `next` is not on disk or cannot be read.
     ended: bool,
     used: u64,
 }
 
-/// All cursors.
+/// The read-ahead cursors of all sequential readers.
 #[derive(Debug)]
 pub(super) struct Readers {
     ledgers: HashMap<LedgerId, Vec<Cursor>>,
     cursors: usize,
     clock: u64,
-    /// Bytes that may be read ahead, for all readers together.
+    /// Maximum number of read-ahead bytes, summed over all readers.
     ahead_max: usize,
 }
 
@@ -57,18 +58,18 @@ impl Readers {
         Readers { ledgers: HashMap::new(), cursors: 0, clock: 0, ahead_max }
     }
 
-    /// Whether a thread is finding out where the span ends that begins with `entry`.
+    /// Returns whether a thread is determining the length of the span that starts at `entry`.
     pub(super) fn is_planning(&self, ledger: LedgerId, entry: EntryId) -> bool {
         let cursors = self.ledgers.get(&ledger).into_iter().flatten();
         cursors.into_iter().any(|cursor| cursor.planning && cursor.next == entry)
     }
 
-    /// Notes a read of an entry that no span has; `reads_on`: the next entry is requested too. Returns how many bytes
-    /// to read at once; 0 is that entry alone.
-    pub(super) fn missed(&mut self, ledger: LedgerId, entry: EntryId, reads_on: bool) -> usize {
+    /// Records a cache miss for `entry` and returns how many bytes to read; 0 means only that entry.
+    /// `next_requested` is true if the next entry has also been requested.
+    pub(super) fn missed(&mut self, ledger: LedgerId, entry: EntryId, next_requested: bool) -> usize {
         self.clock += 1;
         let (clock, max) = (self.clock, WINDOW_MAX.min(self.ahead_max));
-        // What was read ahead was dropped before it was used: read less ahead from here on.
+        // The read-ahead data was evicted before the reader used it, so halve the window.
         if let Some(cursor) =
             self.find(ledger, |c| c.from < entry && entry < c.next && c.window >= WINDOW_MIN && !c.planning)
         {
@@ -84,8 +85,8 @@ impl Readers {
             cursor.ahead.clear();
             return cursor.window;
         }
-        // Several entries in a row are rarely the last.
-        let window = if reads_on { (WINDOW_MAX / 2).min(max) } else { 0 };
+        // A client that requests several consecutive entries usually goes on to request more.
+        let window = if next_requested { (WINDOW_MAX / 2).min(max) } else { 0 };
         let cursor = Cursor {
             from: entry,
             next: entry.next(),
@@ -99,7 +100,7 @@ impl Readers {
         window
     }
 
-    /// The span read for [`missed`](Self::missed).
+    /// Records the span that is read after a call to [`missed`](Self::missed).
     pub(super) fn read(&mut self, span: &Span) {
         let first = span.key.first;
         if let Some(cursor) = self.find(span.key.ledger, |cursor| cursor.from == first && !cursor.planning) {
@@ -107,7 +108,7 @@ impl Readers {
         }
     }
 
-    /// Notes that a span was handed out for `entry`.
+    /// Records a cache hit for `entry` in `span`.
     pub(super) fn used(&mut self, span: &Span, entry: EntryId) {
         self.clock += 1;
         let clock = self.clock;
@@ -119,7 +120,7 @@ impl Readers {
                     cursor.from = first;
                 }
             }
-            // This reader follows another one.
+            // This reader has no cursor yet because it is following another reader through cached spans.
             None => {
                 let (from, next) = (span.key.first, span.end());
                 let window = span.memory.clamp(WINDOW_MIN, WINDOW_MAX).min(self.ahead_max);
@@ -130,10 +131,11 @@ impl Readers {
         }
     }
 
-    /// Decides whether to read more ahead of the reader that is at `entry`: from which entry on, and how many bytes.
-    /// The caller must tell the outcome with [`planned`](Self::planned) or [`ended`](Self::ended).
+    /// Decides whether to read further ahead of the reader at `entry`, and returns the first entry and the
+    /// number of bytes to read. The caller must report the outcome with [`planned`](Self::planned) or
+    /// [`ended`](Self::ended).
     pub(super) fn plan(&mut self, ledger: LedgerId, entry: EntryId) -> Option<(EntryId, usize)> {
-        let share = self.ahead_max / self.reading_on().max(1);
+        let share = self.ahead_max / self.sequential_readers().max(1);
         let reads_here = |cursor: &Cursor| cursor.from <= entry && entry < cursor.next;
         let cursor = self.find(ledger, reads_here)?;
         let window = (2 * cursor.window).min(WINDOW_MAX).min(share);
@@ -147,7 +149,7 @@ impl Readers {
         Some((cursor.next, window))
     }
 
-    /// Notes the span that [`plan`](Self::plan) led to.
+    /// Records the span that is read as a result of [`plan`](Self::plan).
     pub(super) fn planned(&mut self, span: &Span) {
         let first = span.key.first;
         if let Some(cursor) = self.find(span.key.ledger, |cursor| cursor.planning && cursor.next == first) {
@@ -157,15 +159,15 @@ impl Readers {
         }
     }
 
-    /// Notes that nothing can be read ahead from `entry` on.
+    /// Records that nothing can be read ahead starting at `entry`.
     pub(super) fn ended(&mut self, ledger: LedgerId, entry: EntryId) {
         if let Some(cursor) = self.find(ledger, |cursor| cursor.planning && cursor.next == entry) {
             (cursor.planning, cursor.ended) = (false, true);
         }
     }
 
-    /// Cursors that were lately used for several entries in a row.
-    fn reading_on(&self) -> usize {
+    /// Returns the number of cursors that have recently read sequentially.
+    fn sequential_readers(&self) -> usize {
         let idle = self.clock.saturating_sub(IDLE_MAX);
         self.ledgers.values().flatten().filter(|c| c.window >= WINDOW_MIN && c.used >= idle).count()
     }
@@ -176,7 +178,7 @@ impl Readers {
 
     fn add(&mut self, ledger: LedgerId, cursor: Cursor) {
         if self.cursors >= CURSORS_MAX {
-            self.forget_the_idle();
+            self.evict_idle_cursors();
         }
         let cursors = self.ledgers.entry(ledger).or_default();
         if cursors.len() < CURSORS_PER_LEDGER {
@@ -187,10 +189,10 @@ impl Readers {
         }
     }
 
-    fn forget_the_idle(&mut self) {
+    fn evict_idle_cursors(&mut self) {
         let mut used = self.ledgers.values().flatten().map(|cursor| cursor.used).collect::<Vec<_>>();
         used.sort_unstable();
-        // At least half of them, so that this is rare.
+        // Evict at least half of the cursors, so that eviction runs rarely.
         let least = self.clock.saturating_sub(IDLE_MAX).max(used[used.len() / 2]);
         self.ledgers.retain(|_, cursors| {
             cursors.retain(|cursor| cursor.used > least);

@@ -1,104 +1,109 @@
-//! The read cache: spans of entries that were read from logs, for the reads that follow.
+//! The read cache, which keeps spans of consecutive entries from entry logs for later reads.
 //!
-//! The engine fills it, on a read or ahead of one. Bounded in bytes: the span used longest ago is dropped first, those
-//! of deleted or compacted logs too. It must never answer whether an entry exists: callers have found the entry's place
-//! in the index before.
+//! The engine fills the cache on a miss and during read-ahead. The cache is limited in bytes and evicts the
+//! least recently used span first. Spans of deleted or compacted entry logs age out in the same way. The
+//! cache must never decide whether an entry exists: callers look up the entry in the index first.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-use super::Buffers;
+use super::BufferPool;
 use super::read_ahead::Readers;
-use super::span::{Filling, Key, Span};
+use super::span::{Key, Span, SpanFiller};
 
-/// Spans that are read ahead at once, of all readers: each takes a thread.
+/// Maximum number of concurrent read-ahead jobs across all readers. Each job occupies a thread.
 const JOBS_MAX: usize = 16;
 
-/// See the module.
+/// An LRU cache of spans of consecutive entries, with read-ahead for sequential readers.
 pub(crate) struct ReadCache {
     bytes_max: usize,
     state: Mutex<State>,
-    /// Notified when the end of a planned span is known.
+    /// Notified when a read-ahead job has determined the length of its span.
     planned: Condvar,
-    buffers: Arc<Buffers>,
+    buffers: Arc<BufferPool>,
 }
 
 struct State {
-    spans: BTreeMap<Key, Kept>,
-    /// By the time of their last use.
+    spans: BTreeMap<Key, CachedSpan>,
+    /// The keys of the cached spans, ordered by time of last use.
     ages: BTreeMap<u64, Key>,
     clock: u64,
     bytes: usize,
     readers: Readers,
-    /// Spans being planned or read ahead; at most [`JOBS_MAX`].
+    /// Number of read-ahead jobs in progress, at most [`JOBS_MAX`].
     jobs: usize,
 }
 
-struct Kept {
+struct CachedSpan {
     span: Arc<Span>,
     used: u64,
 }
 
-/// What the cache knows about an entry on disk.
+/// The result of looking up an on-disk entry in the read cache.
 pub(crate) enum Found {
-    /// In this span, which may still be being read.
+    /// The entry is in this span, which may still be loading.
     Span(Arc<Span>),
-    /// To be read, with what follows within so many bytes. 0: the entry alone.
+    /// The entry is not cached. The caller should read `window` bytes starting at the entry, or only the
+    /// entry if `window` is 0.
     Missing { window: usize },
 }
 
-/// The task to read a span ahead of a reader. Dropped unfinished, it tells that there is nothing to read.
+/// A job that reads one span ahead of a reader. Dropping an unfinished job records that there is nothing more
+/// to read ahead.
 pub(crate) struct ReadAhead {
     ledger: LedgerId,
     first: EntryId,
     window: usize,
     finished: bool,
-    job: Job,
+    job: JobGuard,
 }
 
-/// One of the spans that are being read ahead.
-struct Job(Arc<ReadCache>);
+/// A guard that counts one read-ahead job towards [`JOBS_MAX`] until it is dropped.
+struct JobGuard(Arc<ReadCache>);
 
-impl Drop for Job {
+impl Drop for JobGuard {
     fn drop(&mut self) {
         self.0.lock().jobs -= 1;
     }
 }
 
 impl ReadCache {
-    /// A cache of at most `bytes_max` bytes beside what is being sent. 0 keeps nothing and reads nothing ahead.
+    /// Creates a cache of at most `bytes_max` bytes, not counting evicted entries that are still being sent.
+    /// A size of 0 disables caching and read-ahead.
     pub(crate) fn new(bytes_max: usize) -> Self {
         let state = State {
             spans: BTreeMap::new(),
             ages: BTreeMap::new(),
             clock: 0,
             bytes: 0,
-            // Half, so that what was read ahead is not dropped before it is used.
+            // Read-ahead may use only half of the cache, so that its spans are not evicted before they are
+            // used.
             readers: Readers::new(bytes_max / 2),
             jobs: 0,
         };
         ReadCache { bytes_max, state: Mutex::new(state), planned: Condvar::new(), buffers: Arc::default() }
     }
 
-    /// Memory for reading.
-    pub(crate) fn buffers(&self) -> &Arc<Buffers> {
+    /// Returns the pool of read buffers.
+    pub(crate) fn buffers(&self) -> &Arc<BufferPool> {
         &self.buffers
     }
 
-    /// Bytes kept.
+    /// Returns the number of bytes in the cache.
     pub(crate) fn bytes(&self) -> usize {
         self.lock().bytes
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding the read cache")
+        self.state.lock().expect("the read cache lock is not poisoned")
     }
 
-    /// Finds the span of an entry that the index says `log` holds. `reads_on`: the entry after it is requested too. May
-    /// block until a thread that reads ahead knows how far the entry's span goes.
-    pub(crate) fn find(&self, ledger: LedgerId, log: u64, entry: EntryId, reads_on: bool) -> Found {
+    /// Looks up the span that contains an entry, which according to the index is in entry log `log`.
+    /// `next_requested` is true if the next entry has also been requested. May block until a read-ahead job has
+    /// determined the length of the entry's span.
+    pub(crate) fn find(&self, ledger: LedgerId, log: u64, entry: EntryId, next_requested: bool) -> Found {
         let mut state = self.lock();
         loop {
             if let Some(span) = state.find(ledger, log, entry) {
@@ -108,22 +113,23 @@ impl ReadCache {
             if !state.readers.is_planning(ledger, entry) {
                 break;
             }
-            state = self.planned.wait(state).expect("nothing panics while holding the read cache");
+            state = self.planned.wait(state).expect("the read cache lock is not poisoned");
         }
-        Found::Missing { window: state.readers.missed(ledger, entry, reads_on) }
+        Found::Missing { window: state.readers.missed(ledger, entry, next_requested) }
     }
 
-    /// Keeps a span that is about to be read for a reader.
-    pub(crate) fn keep(&self, span: Span) -> Filling {
+    /// Inserts an empty span after a cache miss, and returns the handle with which the caller fills it.
+    pub(crate) fn keep(&self, span: Span) -> SpanFiller {
         let span = Arc::new(span);
         let mut state = self.lock();
         state.readers.read(&span);
         state.insert(span.clone(), self.bytes_max);
         drop(state);
-        Filling::new(span, None)
+        SpanFiller::new(span, None)
     }
 
-    /// What to read ahead of the reader that is at `entry`, if anything.
+    /// Returns a read-ahead job for the reader at `entry`, or `None` if no read-ahead is needed or too many
+    /// jobs are running.
     pub(crate) fn ahead(self: &Arc<Self>, ledger: LedgerId, entry: EntryId) -> Option<ReadAhead> {
         let mut state = self.lock();
         if state.jobs >= JOBS_MAX {
@@ -131,7 +137,7 @@ impl ReadCache {
         }
         let (first, window) = state.readers.plan(ledger, entry)?;
         state.jobs += 1;
-        Some(ReadAhead { ledger, first, window, finished: false, job: Job(self.clone()) })
+        Some(ReadAhead { ledger, first, window, finished: false, job: JobGuard(self.clone()) })
     }
 }
 
@@ -140,17 +146,18 @@ impl ReadAhead {
         self.ledger
     }
 
-    /// The span's first entry.
+    /// Returns the id of the first entry to read.
     pub(crate) fn first(&self) -> EntryId {
         self.first
     }
 
-    /// Bytes to read.
+    /// Returns the number of bytes to read.
     pub(crate) fn window(&self) -> usize {
         self.window
     }
 
-    /// Whether the span that `log` holds is in the cache already. Then nothing is left to do.
+    /// Returns whether this job's span of entry log `log` is already cached. If it is, the job is marked as
+    /// finished.
     pub(crate) fn is_present(&mut self, log: u64) -> bool {
         let cache = &self.job.0;
         let mut state = cache.lock();
@@ -163,9 +170,14 @@ impl ReadAhead {
         self.finished
     }
 
-    /// Keeps a span that begins with [`first`](Self::first) and is about to be read.
-    pub(crate) fn keep(mut self, span: Span) -> Filling {
-        assert_eq!((span.key.ledger, span.key.first), (self.ledger, self.first), "a plan is for one span");
+    /// Inserts an empty span that starts at [`first`](Self::first), and returns the handle with which the
+    /// caller fills it.
+    pub(crate) fn keep(mut self, span: Span) -> SpanFiller {
+        assert_eq!(
+            (span.key.ledger, span.key.first),
+            (self.ledger, self.first),
+            "a read-ahead job must insert the span that it was planned for"
+        );
         let (cache, span) = (&self.job.0, Arc::new(span));
         let mut state = cache.lock();
         state.readers.planned(&span);
@@ -173,7 +185,7 @@ impl ReadAhead {
         cache.planned.notify_all();
         drop(state);
         self.finished = true;
-        Filling::new(span, Some(self))
+        SpanFiller::new(span, Some(self))
     }
 }
 
@@ -189,28 +201,32 @@ impl Drop for ReadAhead {
 
 impl State {
     fn find(&mut self, ledger: LedgerId, log: u64, entry: EntryId) -> Option<Arc<Span>> {
-        let (_, kept) = self.spans.range_mut(..=Key { ledger, log, first: entry }).next_back()?;
-        if kept.span.key.log != log || !kept.span.contains(ledger, entry) {
+        let (_, cached) = self.spans.range_mut(..=Key { ledger, log, first: entry }).next_back()?;
+        if cached.span.key.log != log || !cached.span.contains(ledger, entry) {
             return None;
         }
         self.clock += 1;
-        self.ages.remove(&kept.used);
-        self.ages.insert(self.clock, kept.span.key);
-        kept.used = self.clock;
-        Some(kept.span.clone())
+        self.ages.remove(&cached.used);
+        self.ages.insert(self.clock, cached.span.key);
+        cached.used = self.clock;
+        Some(cached.span.clone())
     }
 
     fn insert(&mut self, span: Arc<Span>, bytes_max: usize) {
         self.clock += 1;
         self.bytes += span.memory;
         self.ages.insert(self.clock, span.key);
-        if let Some(replaced) = self.spans.insert(span.key, Kept { span, used: self.clock }) {
+        if let Some(replaced) = self.spans.insert(span.key, CachedSpan { span, used: self.clock }) {
             self.ages.remove(&replaced.used);
             self.bytes -= replaced.span.memory;
         }
         while self.bytes > bytes_max {
-            let (_, oldest) = self.ages.pop_first().expect("what takes bytes has an age");
-            let removed = self.spans.remove(&oldest).expect("what has an age is kept");
+            let (_, oldest) = self
+                .ages
+                .pop_first()
+                .expect("a cache that holds bytes has at least one span in its LRU order");
+            let removed =
+                self.spans.remove(&oldest).expect("every key in the LRU order belongs to a cached span");
             self.bytes -= removed.span.memory;
         }
     }

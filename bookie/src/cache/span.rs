@@ -1,4 +1,4 @@
-//! Consecutive entries of one ledger, read from one log at once.
+//! Defines a span: consecutive entries of one ledger that are read from one entry log in a single read.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +7,8 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::ReadAhead;
 
-/// Where a span begins. Logs never change, so a cached span is never out of date.
+/// The cache key of a span, which identifies its first entry. Entry logs are immutable, so a cached span
+/// never becomes stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) ledger: LedgerId,
@@ -15,15 +16,16 @@ pub(crate) struct Key {
     pub(crate) first: EntryId,
 }
 
-/// See the module. It is created before its entries are read; readers wait for them.
+/// Consecutive entries of one ledger in the read cache. A span is created before its entries are read from
+/// disk, and readers block until it is filled.
 #[derive(Debug)]
 pub(crate) struct Span {
     pub(crate) key: Key,
-    /// At least 1.
+    /// Number of entries in the span, at least 1.
     pub(crate) count: u64,
-    /// What it takes of memory.
+    /// Memory used by the span, in bytes.
     pub(crate) memory: usize,
-    /// Fewer than `count` when reading stopped at an unreadable entry.
+    /// The entry bodies. There are fewer than `count` if reading stopped at an unreadable entry.
     bodies: OnceLock<Vec<Bytes>>,
 }
 
@@ -32,7 +34,7 @@ impl Span {
         Span { key, count, memory, bodies: OnceLock::new() }
     }
 
-    /// A span with its entries.
+    /// Creates a span that is already filled with `bodies`.
     pub(crate) fn filled(key: Key, bodies: Vec<Bytes>) -> Self {
         let memory = bodies.iter().map(Bytes::len).sum();
         Span { key, count: bodies.len() as u64, memory, bodies: bodies.into() }
@@ -42,13 +44,13 @@ impl Span {
         self.key.ledger == ledger && (self.key.first..self.end()).contains(&entry)
     }
 
-    /// The entry after the last one.
+    /// Returns the id of the first entry after the span.
     pub(crate) fn end(&self) -> EntryId {
         EntryId(self.key.first.0 + self.count)
     }
 
-    /// The body of an entry; `None` when the span does not contain it or it could not be read. Blocks until the span is
-    /// filled.
+    /// Returns the body of an entry, or `None` if the span does not contain the entry or the entry could not
+    /// be read. Blocks until the span is filled.
     pub(crate) fn body(&self, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
         if !self.contains(ledger, entry) {
             return None;
@@ -57,16 +59,17 @@ impl Span {
     }
 }
 
-/// The task to fill a span. Dropped, it fills the span with nothing, so that no reader waits for ever.
-pub(crate) struct Filling {
+/// A handle for filling a span. Dropping the handle fills the span with no entries, so that no reader waits
+/// forever.
+pub(crate) struct SpanFiller {
     span: Arc<Span>,
-    /// Counts as a read ahead until the span is filled.
+    /// The read-ahead job, held so that it counts as running until the span is filled.
     _job: Option<ReadAhead>,
 }
 
-impl Filling {
+impl SpanFiller {
     pub(super) fn new(span: Arc<Span>, job: Option<ReadAhead>) -> Self {
-        Filling { span, _job: job }
+        SpanFiller { span, _job: job }
     }
 
     pub(crate) fn span(&self) -> &Arc<Span> {
@@ -78,9 +81,9 @@ impl Filling {
     }
 }
 
-impl Drop for Filling {
+impl Drop for SpanFiller {
     fn drop(&mut self) {
-        // Has no effect on a span that is filled.
+        // This call has no effect if the span is already filled.
         let _ = self.span.bodies.set(Vec::new());
     }
 }

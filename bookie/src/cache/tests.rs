@@ -13,29 +13,29 @@ fn key(first: u64) -> Key {
     Key { ledger: LEDGER, log: LOG, first: EntryId(first) }
 }
 
-/// A log of entries of 1 KiB each, read through a cache.
-struct World {
+/// A simulated entry log with entries of 1 KiB, read through a read cache.
+struct Fixture {
     cache: Arc<ReadCache>,
-    /// Sizes of the reads that were not ahead of a reader; 0 for single entries.
+    /// The read size of each cache miss; 0 for a read of a single entry.
     misses: Vec<usize>,
-    /// Ranges read ahead.
+    /// The entry ranges that were read ahead.
     aheads: Vec<(u64, u64)>,
-    /// Entries from here on are not on disk.
+    /// The id of the first entry that is not on disk.
     end: u64,
 }
 
-impl World {
+impl Fixture {
     fn new(bytes_max: usize) -> Self {
-        World { cache: Arc::new(ReadCache::new(bytes_max)), misses: vec![], aheads: vec![], end: 1 << 20 }
+        Fixture { cache: Arc::new(ReadCache::new(bytes_max)), misses: vec![], aheads: vec![], end: 1 << 20 }
     }
 
     fn bodies(first: u64, count: u64) -> Vec<Bytes> {
         (first..first + count).map(|entry| Bytes::from(vec![entry as u8; 4])).collect()
     }
 
-    /// Reads an entry as the engine does, and everything that is then read ahead.
-    fn read(&mut self, entry: u64, reads_on: bool) {
-        let body = match self.cache.find(LEDGER, LOG, EntryId(entry), reads_on) {
+    /// Reads an entry as the engine does, and then runs all resulting read-ahead jobs.
+    fn read(&mut self, entry: u64, next_requested: bool) {
+        let body = match self.cache.find(LEDGER, LOG, EntryId(entry), next_requested) {
             Found::Span(span) => span.body(LEDGER, EntryId(entry)),
             Found::Missing { window: 0 } => {
                 self.misses.push(0);
@@ -69,15 +69,15 @@ impl World {
 }
 
 #[test]
-fn a_reader_of_single_entries_is_read_ahead_for_once_it_goes_in_order() {
-    let mut world = World::new(64 << 20);
+fn sequential_single_entry_reads_start_read_ahead() {
+    let mut fixture = Fixture::new(64 << 20);
     for entry in 0..10_000 {
-        world.read(entry, false);
+        fixture.read(entry, false);
     }
-    assert_eq!(world.misses, [0, 64 * KIB], "everything after the second entry was there in time");
+    assert_eq!(fixture.misses, [0, 64 * KIB], "every entry after the second must be a cache hit");
     let mut next = 1 + 64;
-    for (first, count) in &world.aheads {
-        assert_eq!(*first, next, "nothing is read twice or left out");
+    for (first, count) in &fixture.aheads {
+        assert_eq!(*first, next, "read-ahead must not repeat or skip entries");
         next = first + count;
     }
     let ahead = next - 10_000;
@@ -85,77 +85,77 @@ fn a_reader_of_single_entries_is_read_ahead_for_once_it_goes_in_order() {
 }
 
 #[test]
-fn reads_in_no_order_read_nothing_but_what_is_asked() {
-    let mut world = World::new(64 << 20);
+fn random_reads_do_not_start_read_ahead() {
+    let mut fixture = Fixture::new(64 << 20);
     for n in 0..5000 {
-        world.read(n * 7919 % 100_000 * 2, false);
+        fixture.read(n * 7919 % 100_000 * 2, false);
     }
-    assert!(world.misses.iter().all(|window| *window == 0));
-    assert_eq!(world.bytes_ahead(), 0);
-    assert_eq!(world.cache.bytes(), 0);
+    assert!(fixture.misses.iter().all(|window| *window == 0));
+    assert_eq!(fixture.bytes_ahead(), 0);
+    assert_eq!(fixture.cache.bytes(), 0);
 }
 
 #[test]
-fn a_pipelining_reader_is_read_ahead_for_at_once() {
-    let mut world = World::new(64 << 20);
-    world.read(0, true);
-    assert_eq!(world.misses, [512 * KIB]);
-    assert!(world.bytes_ahead() >= 1 << 20, "{} bytes ahead", world.bytes_ahead());
+fn pipelined_reads_start_read_ahead_immediately() {
+    let mut fixture = Fixture::new(64 << 20);
+    fixture.read(0, true);
+    assert_eq!(fixture.misses, [512 * KIB]);
+    assert!(fixture.bytes_ahead() >= 1 << 20, "{} bytes ahead", fixture.bytes_ahead());
 }
 
 #[test]
 fn the_cache_stays_within_its_bytes_and_everyone_gets_the_right_entries() {
-    let mut world = World::new(8 << 20);
-    // Three readers of one ledger, far apart.
+    let mut fixture = Fixture::new(8 << 20);
+    // Three readers read the same ledger at positions that are far apart.
     for entry in 0..20_000 {
         for start in [0, 100_000, 200_000] {
-            world.read(start + entry, false);
+            fixture.read(start + entry, false);
         }
-        assert!(world.cache.bytes() <= 8 << 20);
+        assert!(fixture.cache.bytes() <= 8 << 20);
     }
-    let misses = world.misses.len();
-    assert!(misses < 100, "{misses} misses: what is read ahead is thrown out before it is used");
+    let misses = fixture.misses.len();
+    assert!(misses < 100, "{misses} misses: read-ahead data is evicted before it is used");
 }
 
 #[test]
 fn nothing_is_read_ahead_past_the_end_until_there_is_more() {
-    let mut world = World::new(64 << 20);
-    world.end = 1000;
+    let mut fixture = Fixture::new(64 << 20);
+    fixture.end = 1000;
     for entry in 0..1000 {
-        world.read(entry, true);
+        fixture.read(entry, true);
     }
-    assert_eq!(world.aheads.iter().map(|(first, count)| first + count).max(), Some(1000));
-    world.end = 5000;
-    let before = world.bytes_ahead();
+    assert_eq!(fixture.aheads.iter().map(|(first, count)| first + count).max(), Some(1000));
+    fixture.end = 5000;
+    let before = fixture.bytes_ahead();
     for entry in 1000..5000 {
-        world.read(entry, true);
+        fixture.read(entry, true);
     }
-    assert!(world.bytes_ahead() > before);
+    assert!(fixture.bytes_ahead() > before);
 }
 
 #[test]
 fn a_cache_of_no_bytes_keeps_nothing() {
-    let mut world = World::new(0);
+    let mut fixture = Fixture::new(0);
     for entry in 0..100 {
-        world.read(entry, true);
+        fixture.read(entry, true);
     }
-    assert!(world.misses.iter().all(|window| *window == 0));
-    assert_eq!((world.misses.len(), world.cache.bytes()), (100, 0));
+    assert!(fixture.misses.iter().all(|window| *window == 0));
+    assert_eq!((fixture.misses.len(), fixture.cache.bytes()), (100, 0));
 }
 
 #[test]
-fn who_waits_for_a_span_or_a_plan_that_fails_is_let_go() {
-    let mut world = World::new(64 << 20);
-    world.end = 513;
-    world.read(0, true);
-    let ahead = world.cache.ahead(LEDGER, EntryId(0));
-    assert!(ahead.is_none(), "the end was seen");
+fn waiters_are_released_when_a_span_or_read_ahead_job_fails() {
+    let mut fixture = Fixture::new(64 << 20);
+    fixture.end = 513;
+    fixture.read(0, true);
+    let ahead = fixture.cache.ahead(LEDGER, EntryId(0));
+    assert!(ahead.is_none(), "read-ahead must stop at the end of the entry log");
 
-    let waiting = World::new(64 << 20);
+    let waiting = Fixture::new(64 << 20);
     let Found::Missing { window } = waiting.cache.find(LEDGER, LOG, EntryId(0), true) else { panic!() };
     let filling = waiting.cache.keep(Span::new(key(0), (window / KIB) as u64, window));
     let span = filling.span().clone();
-    let ahead = waiting.cache.ahead(LEDGER, EntryId(0)).expect("more to read");
+    let ahead = waiting.cache.ahead(LEDGER, EntryId(0)).expect("there are more entries to read ahead");
     let next = ahead.first();
     std::thread::scope(|scope| {
         let body = scope.spawn(|| span.body(LEDGER, EntryId(0)));

@@ -1,5 +1,6 @@
-//! The copies of one bookie's checkpoint, and whether each needs a change or a new base. It must never append to a file
-//! unless it knows that the file ends with the change before.
+//! Tracks the checkpoint copy in each data directory, and decides whether a copy needs a new base or only an
+//! appended change. A change must never be appended unless the file is known to end with the preceding
+//! change.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,42 +12,44 @@ use magnetar_common::storage::Storage;
 use super::{Checkpoint, NAME, ReadError, newest_with};
 use crate::files;
 
-/// Changes may grow to the size of the base, or to this where the base is smaller. So writes at most double, a file
-/// takes at most twice its base, and a small file is not replaced every few flushes.
+/// Minimum size that the appended changes may reach before a new base is written. If the base is larger, its
+/// size is the limit instead. This at most doubles the bytes written and the file size, and avoids replacing
+/// a small file every few flushes.
 const CHANGES_BYTES: u64 = 1 << 20;
 
-/// See the module.
+/// The checkpoint copies of one bookie, one per data directory.
 #[derive(Debug)]
 pub(crate) struct Copies(Vec<Copy>);
 
-/// One directory's copy.
+/// The checkpoint copy in one data directory.
 #[derive(Debug)]
 pub(crate) struct Copy {
     path: PathBuf,
-    /// `None` where there is no file that a change can be appended to.
-    file: Option<Known>,
+    /// The state of the checkpoint file, or `None` if there is no file to which a change can be appended.
+    file: Option<AppendState>,
 }
 
-/// What is known of a file that ends with a whole change.
+/// The last checkpoint number and the end offsets of a checkpoint file that ends with a complete change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Known {
+struct AppendState {
     number: u64,
     base_end: u64,
     end: u64,
 }
 
-/// Why a copy is not up to date.
+/// An error from updating one copy of the checkpoint.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
-pub(crate) struct Failed {
+pub(crate) struct UpdateError {
     pub(crate) error: io::Error,
-    /// The file is as it was: the same change may be appended once more.
+    /// Whether the file is unchanged, so that appending the same change can be retried.
     pub(crate) untouched: bool,
 }
 
 impl Copies {
-    /// Reads the copies in `dirs`, the journal's first. The newest is durable when this returns, so that what no copy
-    /// names may be removed; where there are several ledger directories, one may fail to sync. Blocks.
+    /// Reads the checkpoint copies in `dirs`, which must list the journal directory first. The newest
+    /// checkpoint is durable when this returns, so the caller may remove files that it does not list. If
+    /// there are several ledger directories, a sync failure in one of them is tolerated. Blocks on disk I/O.
     pub(crate) fn open<'a>(
         storage: &Arc<dyn Storage>,
         dirs: impl Iterator<Item = &'a Path> + Clone,
@@ -55,7 +58,7 @@ impl Copies {
         let newest = newest_with(storage, dirs, |dir, decoded| {
             let number = decoded.checkpoint.number;
             numbers.push((dir, number));
-            copies.of(dir).file = decoded.ends.map(|(base_end, end)| Known { number, base_end, end });
+            copies.of(dir).file = decoded.ends.map(|(base_end, end)| AppendState { number, base_end, end });
         })?;
         let newest_number = newest.as_ref().map(|newest| newest.number);
         let (several, mut durable) = (copies.0.len() > 2, newest.is_none());
@@ -65,19 +68,20 @@ impl Copies {
             match sync() {
                 Ok(()) => durable = true,
                 Err(error) if several && (durable || at > 0 || copies.0[0].path != dir) => {
-                    tracing::error!(dir = %dir.display(), %error, "a copy of the checkpoint cannot be synced");
+                    tracing::error!(dir = %dir.display(), %error, "could not sync a copy of the checkpoint; relying on the copies in the other data \
+                         directories");
                     copies.of(dir).file = None;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         if !durable {
-            return Err(io::Error::other("no copy of the checkpoint can be synced").into());
+            return Err(io::Error::other("could not sync any copy of the checkpoint").into());
         }
         Ok((copies, newest))
     }
 
-    /// The copies of these directories, all to be written anew.
+    /// Returns a set of copies for `dirs` in which every copy needs a new base.
     pub(crate) fn unknown<'a>(dirs: impl Iterator<Item = &'a Path>) -> Copies {
         let mut copies: Vec<Copy> = Vec::new();
         for dir in dirs {
@@ -88,58 +92,61 @@ impl Copies {
         Copies(copies)
     }
 
-    /// The copy in a directory.
+    /// Returns the checkpoint copy in `dir`.
     pub(crate) fn of(&mut self, dir: &Path) -> &mut Copy {
-        self.0.iter_mut().find(|copy| copy.path == dir).expect("every data directory has a copy")
+        self.0.iter_mut().find(|copy| copy.path == dir).expect("every data directory has a checkpoint copy")
     }
 }
 
 impl Copy {
-    /// Whether the change of this number cannot be appended. Blocks.
+    /// Returns whether checkpoint `number` must be written as a new base instead of being appended as a
+    /// change. Blocks on disk I/O.
     pub(crate) fn needs_base(&self, storage: &Arc<dyn Storage>, number: u64) -> bool {
-        let is_long = |file: &Known| file.end - file.base_end > file.base_end.max(CHANGES_BYTES);
-        // Two configured directories may be the same one.
-        let is_ours = |file: &Known| {
+        let is_long = |file: &AppendState| file.end - file.base_end > file.base_end.max(CHANGES_BYTES);
+        // Two configured paths may refer to the same directory, so check that the file still has the expected
+        // length.
+        let is_ours = |file: &AppendState| {
             let found = storage.open(&self.path.join(NAME)).and_then(|found| found.len());
             found.is_ok_and(|len| len == file.end)
         };
         self.file.is_none_or(|file| file.number + 1 != number || is_long(&file) || !is_ours(&file))
     }
 
-    /// Replaces the file by a new base; durable when this returns. Blocks.
+    /// Replaces the checkpoint file with a new base. The file is durable when this returns. Blocks on disk
+    /// I/O.
     pub(crate) fn replace(
         &mut self,
         storage: &Arc<dyn Storage>,
         number: u64,
         base: &Bytes,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), UpdateError> {
         self.file = None;
         files::replace(&**storage, &self.path, NAME, base)
-            .map_err(|error| Failed { error, untouched: false })?;
+            .map_err(|error| UpdateError { error, untouched: false })?;
         let end = base.len() as u64;
-        self.file = Some(Known { number, base_end: end, end });
+        self.file = Some(AppendState { number, base_end: end, end });
         Ok(())
     }
 
-    /// Appends a change to a file that does not need a base; durable when this returns. After a failed sync the file is
-    /// never appended to again. Blocks.
+    /// Appends a change to a checkpoint file that does not need a new base. The change is durable when this
+    /// returns. After a failed sync, the file is never appended to again. Blocks on disk I/O.
     pub(crate) fn append(
         &mut self,
         storage: &Arc<dyn Storage>,
         number: u64,
         change: &Bytes,
-    ) -> Result<(), Failed> {
-        let known = self.file.take().expect("asked whether it needs a base");
-        let failed = |error, untouched| Failed { error, untouched };
+    ) -> Result<(), UpdateError> {
+        let known = self.file.take().expect("the caller checked `needs_base` before appending");
+        let failed = |error, untouched| UpdateError { error, untouched };
         let file = storage.open(&self.path.join(NAME)).map_err(|error| failed(error, false))?;
         if let Err(error) = file.write_all_at(change, known.end) {
-            // Half a change must not take the last space.
+            // Truncate the partial change so that it does not use the last free space.
             let untouched = file.truncate(known.end).is_ok();
             self.file = untouched.then_some(known);
             return Err(failed(error, untouched));
         }
         file.sync_data().map_err(|error| failed(error, false))?;
-        self.file = Some(Known { number, end: known.end + change.len() as u64, ..known });
+        self.file = Some(AppendState { number, end: known.end + change.len() as u64, ..known });
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Decodes a checkpoint's file, as far as it is whole: see `format`.
+//! Decodes a checkpoint file up to its last complete change. The layout is described in `format`.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,43 +14,45 @@ use super::rows::{LedgerRow, LogRow};
 use super::whole;
 use crate::identity::InstanceId;
 
-/// Reads a file of any version, as far as it is whole.
+/// Decodes a checkpoint file of any supported version, up to its last complete change.
 pub(crate) fn decode(bytes: &Bytes) -> Result<Decoded, FormatError> {
     let Some(version) = version(bytes) else {
         let checkpoint = whole::decode(bytes)?;
-        return Ok(Decoded { checkpoint, ends: None, unread: None, is_cut: false });
+        return Ok(Decoded { checkpoint, ends: None, unread: None, is_truncated: false });
     };
     if version != VERSION {
         return Err(FormatError::Newer { version });
     }
     let base = Change::read(bytes, HEADER_BYTES, None).map_err(|_| FormatError::Damaged)?;
-    let mut building = Building::new(InstanceId::from_bytes(bytes[12..28].try_into().expect("16 bytes")));
+    let mut builder =
+        CheckpointBuilder::new(InstanceId::from_bytes(bytes[12..28].try_into().expect("16 bytes")));
     let (mut end, mut number, mut padded) = (base.end, base.number, base.padded);
     let base_end = base.end;
-    building.apply(base, true).ok_or(FormatError::Damaged)?;
-    let mut is_cut = false;
+    builder.apply(base, true).ok_or(FormatError::Damaged)?;
+    let mut is_truncated = false;
     while padded && end < bytes.len() {
         match Change::read(bytes, end, Some(number.saturating_add(1))) {
             Ok(change) => {
                 (end, number, padded) = (change.end, change.number, change.padded);
-                building.apply(change, false).ok_or(FormatError::Damaged)?;
+                builder.apply(change, false).ok_or(FormatError::Damaged)?;
             }
             Err(unreadable) => {
-                is_cut = unreadable == Unreadable::Cut;
+                is_truncated = unreadable == ChangeError::Truncated;
                 break;
             }
         }
     }
     let whole = padded && end == bytes.len();
     Ok(Decoded {
-        checkpoint: building.finish(),
+        checkpoint: builder.finish(),
         ends: whole.then_some((base_end as u64, end as u64)),
         unread: (!whole).then_some(end.min(bytes.len()) as u64),
-        is_cut: is_cut || bytes.len() < end,
+        is_truncated: is_truncated || bytes.len() < end,
     })
 }
 
-/// The version in a whole header of the kind that [`VERSION`] has; `None` for anything else.
+/// Returns the format version if `bytes` starts with a valid header in the layout of [`VERSION`] or later.
+/// Returns `None` otherwise.
 fn version(bytes: &[u8]) -> Option<u32> {
     let header = bytes.get(..HEADER_BYTES)?;
     let (checked, mut crc) = header.split_at(HEADER_BYTES - 4);
@@ -59,40 +61,40 @@ fn version(bytes: &[u8]) -> Option<u32> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unreadable {
-    /// The bytes end before it does.
-    Cut,
+enum ChangeError {
+    /// The file ends in the middle of the base or change.
+    Truncated,
     Damaged,
 }
 
-/// A base or a change whose chunks are all whole.
+/// A base or a change whose chunks are all complete and have valid checksums.
 struct Change {
     number: u64,
     bodies: Vec<Bytes>,
-    /// Where the zeros behind it end, which may be beyond the end of the file.
+    /// The offset at which the trailing zero padding ends, which may be beyond the end of the file.
     end: usize,
-    /// The zeros are there.
+    /// Whether the trailing zero padding is present in the file.
     padded: bool,
 }
 
 impl Change {
-    /// Reads the base at `at`, or the change of this number.
-    fn read(bytes: &Bytes, mut at: usize, number: Option<u64>) -> Result<Change, Unreadable> {
+    /// Reads the change with the given `number` at offset `at`, or the base if `number` is `None`.
+    fn read(bytes: &Bytes, mut at: usize, number: Option<u64>) -> Result<Change, ChangeError> {
         let (mut bodies, mut expected) = (Vec::new(), number);
         loop {
-            let mut header = bytes.get(at..at + CHUNK_HEADER_BYTES).ok_or(Unreadable::Cut)?;
+            let mut header = bytes.get(at..at + CHUNK_HEADER_BYTES).ok_or(ChangeError::Truncated)?;
             let (marker, len) = (header.get_u32(), header.get_u32() as usize);
             let (found, index, flags) = (header.get_u64(), header.get_u32(), header.get_u8());
             if marker != CHUNK_MARKER {
-                return Err(Unreadable::Damaged);
+                return Err(ChangeError::Damaged);
             }
             let body_at = at + CHUNK_HEADER_BYTES;
-            let crc_at = body_at.checked_add(len).ok_or(Unreadable::Cut)?;
-            let mut crc = bytes.get(crc_at..crc_at + 4).ok_or(Unreadable::Cut)?;
+            let crc_at = body_at.checked_add(len).ok_or(ChangeError::Truncated)?;
+            let mut crc = bytes.get(crc_at..crc_at + 4).ok_or(ChangeError::Truncated)?;
             let follows = *expected.get_or_insert(found) == found && index as usize == bodies.len();
             let kind = if number.is_none() { BASE } else { 0 };
             if crc32c(&bytes[at..crc_at]) != crc.get_u32() || !follows || flags & !LAST != kind {
-                return Err(Unreadable::Damaged);
+                return Err(ChangeError::Damaged);
             }
             bodies.push(bytes.slice(body_at..crc_at));
             at = crc_at + 4;
@@ -105,17 +107,18 @@ impl Change {
     }
 }
 
-/// A checkpoint, as far as its base and changes are applied.
-struct Building {
+/// Builds a checkpoint by applying a base and then its changes.
+struct CheckpointBuilder {
     checkpoint: Checkpoint,
     logs: BTreeMap<(u64, u32), LogRow>,
-    /// `None` where a ledger is gone.
+    /// The ledger rows, with `None` in place of each removed ledger.
     ledgers: Vec<Option<LedgerRow>>,
-    /// The place of each ledger; empty until the first change, because a base names each ledger only once.
-    places: HashMap<LedgerId, usize>,
+    /// The index of each ledger in `ledgers`. The map stays empty until the first change, because a base
+    /// lists each ledger only once.
+    ledger_indexes: HashMap<LedgerId, usize>,
 }
 
-impl Building {
+impl CheckpointBuilder {
     fn new(instance: InstanceId) -> Self {
         let checkpoint = Checkpoint {
             instance,
@@ -127,14 +130,20 @@ impl Building {
             logs: Vec::new(),
             ledgers: Vec::new(),
         };
-        Building { checkpoint, logs: BTreeMap::new(), ledgers: Vec::new(), places: HashMap::new() }
+        CheckpointBuilder {
+            checkpoint,
+            logs: BTreeMap::new(),
+            ledgers: Vec::new(),
+            ledger_indexes: HashMap::new(),
+        }
     }
 
-    /// `None` when the change makes no sense in spite of its checksums.
+    /// Applies a base or a change. Returns `None` if its content is malformed although its checksums are
+    /// valid.
     fn apply(&mut self, change: Change, is_base: bool) -> Option<()> {
-        if !is_base && self.places.is_empty() {
+        if !is_base && self.ledger_indexes.is_empty() {
             let ledgers = self.ledgers.iter().enumerate();
-            self.places = ledgers.filter_map(|(at, row)| Some((row.as_ref()?.ledger, at))).collect();
+            self.ledger_indexes = ledgers.filter_map(|(at, row)| Some((row.as_ref()?.ledger, at))).collect();
         }
         let mut bodies = change.bodies.into_iter();
         let mut first = bodies.next()?;
@@ -169,16 +178,16 @@ impl Building {
                 let row = LedgerRow::decode(body)?;
                 if is_base {
                     self.ledgers.push(Some(row));
-                } else if let Some(at) = self.places.get(&row.ledger) {
+                } else if let Some(at) = self.ledger_indexes.get(&row.ledger) {
                     self.ledgers[*at] = Some(row);
                 } else {
-                    self.places.insert(row.ledger, self.ledgers.len());
+                    self.ledger_indexes.insert(row.ledger, self.ledgers.len());
                     self.ledgers.push(Some(row));
                 }
             }
             item::LEDGER_GONE => {
                 let ledger = LedgerId(body.try_get_u64().ok()?);
-                if let Some(at) = self.places.remove(&ledger) {
+                if let Some(at) = self.ledger_indexes.remove(&ledger) {
                     self.ledgers[at] = None;
                 }
             }

@@ -1,4 +1,4 @@
-//! Encodes a checkpoint's file, or a change to it: see `format`.
+//! Encodes a checkpoint file, or a change to append to one. The layout is described in `format`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_proto_base::checksum::crc32c;
@@ -10,10 +10,11 @@ use super::format::{
 use super::rows::{LedgerRow, LogRow};
 use crate::identity::InstanceId;
 
-/// A chunk ends with the item that makes it this long, so that a reader checks a little at a time.
+/// Target size of a chunk. A chunk ends with the item that reaches this size, so that each checksum covers a
+/// limited amount of data.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Writes a whole file, or a change.
+/// An encoder for a whole checkpoint file or for one incremental change.
 pub(crate) struct Encoder {
     out: BytesMut,
     number: u64,
@@ -23,7 +24,8 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// A whole file. Rows must follow for every log and ledger.
+    /// Starts encoding a whole checkpoint file. The caller must add a row for every entry log and every
+    /// ledger.
     pub(crate) fn base(instance: InstanceId, head: Head) -> Self {
         let mut out = BytesMut::new();
         out.put_slice(&MAGIC);
@@ -33,7 +35,7 @@ impl Encoder {
         Encoder { out, number: head.number, base: true, index: 0, chunk_at: 0 }.begin(head)
     }
 
-    /// A change, to be appended to a file that ends with the number before.
+    /// Starts encoding a change, to be appended to a file that ends with the preceding checkpoint number.
     pub(crate) fn change(head: Head) -> Self {
         Encoder { out: BytesMut::new(), number: head.number, base: false, index: 0, chunk_at: 0 }.begin(head)
     }
@@ -93,8 +95,8 @@ impl Encoder {
 
     fn close_chunk(&mut self, last: u8) {
         let chunk = &mut self.out[self.chunk_at..];
-        let len =
-            u32::try_from(chunk.len() - CHUNK_HEADER_BYTES).expect("rows are bounded by the frame limit");
+        let len = u32::try_from(chunk.len() - CHUNK_HEADER_BYTES)
+            .expect("a checkpoint chunk fits in a u32 because the frame limit bounds each row");
         chunk[4..8].copy_from_slice(&len.to_be_bytes());
         chunk[CHUNK_HEADER_BYTES - 1] = last | if self.base { BASE } else { 0 };
         let crc = crc32c(chunk);

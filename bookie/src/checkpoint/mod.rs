@@ -1,20 +1,24 @@
-//! The checkpoint: up to where the journal need not be replayed, which logs are in use, and what is known of the
-//! ledgers besides their entries. Every data directory has a copy, so that neither rot nor the loss of a disk takes the
-//! ledgers' keys and fences. The flush thread brings the copies up to date after the logs they name are durable; the
-//! start reads the newest. It must never name a log that is not durable, or cover a journal record that neither a log
-//! nor a ledger row contains.
+//! Reads and writes the checkpoint, which records where journal replay starts, which entry logs are in use,
+//! and each ledger's state (master key, fence and LAC). Every data directory has a copy, so that neither
+//! corruption nor the loss of a disk loses master keys and fences. The flush thread updates the copies once
+//! the entry logs that they list are durable, and startup reads the newest copy. A checkpoint must never list
+//! an entry log that is not durable, or cover a journal record that is in neither an entry log nor a ledger
+//! row.
 //!
-//! A copy is a base and the changes since (see `format`), so that a flush writes only what it changed, however many
-//! ledgers there are. When the changes outgrow the base, the file is replaced by one with a new base.
+//! A copy consists of a base (a full snapshot) followed by incremental changes; see `format`. A flush
+//! therefore writes only what changed, regardless of the number of ledgers. When the changes grow larger than
+//! the base, the file is replaced by a file with a new base.
 //!
-//! The end of a file may be unreadable: torn by a power cut, or rotten. It need not be known which. The bookie acts on
-//! a change (frees journal segments, removes logs) only when it is durable in every directory that takes writes, so:
-//! - torn: nothing depended on it, and the state before it with the journal behind it is complete;
-//! - rotten: another copy has it. If none has, the state before it names journal segments or logs that are gone, and
-//!   the start finds that like any other loss: the bookie goes on read-only and calls no entry absent.
+//! The end of a file may be unreadable, because of either a torn write or later corruption. The bookie does
+//! not need to distinguish the two cases, because it acts on a change (frees journal segments, removes entry
+//! logs) only after the change is durable in every writable directory:
+//! - After a torn write, nothing depended on the change. The previous state plus the journal is complete.
+//! - After corruption, another copy has the change. If no copy has it, the previous state refers to journal
+//!   segments or entry logs that are gone. Startup detects this like any other data loss: the bookie runs
+//!   read-only and never reports an entry as absent.
 //!
-//! Measured with a million ledgers that have a key and a LAC, in each copy: 38 MB when all is written, and with 1000
-//! ledgers changed by a flush 40 kB instead (`tests.rs`).
+//! With a million ledgers that each have a master key and a LAC, a base measures 38 MB per copy, and a change
+//! for 1000 ledgers measures 40 kB (see `tests.rs`).
 
 mod copies;
 mod decode;
@@ -33,7 +37,7 @@ use magnetar_common::storage::Storage;
 
 use crate::files;
 
-pub(crate) use self::copies::{Copies, Failed};
+pub(crate) use self::copies::{Copies, UpdateError};
 pub(crate) use self::encode::Encoder;
 pub use self::format::FormatError;
 pub(crate) use self::format::{Checkpoint, Decoded, Head};
@@ -42,7 +46,7 @@ pub(crate) use self::rows::{LedgerRow, LogRow};
 pub(crate) const NAME: &str = "checkpoint";
 const TEMPORARY_NAME: &str = "checkpoint.tmp";
 
-/// Why the checkpoint cannot be read.
+/// The reason why the checkpoint cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("cannot read the checkpoint file: {0}")]
@@ -51,12 +55,13 @@ pub enum ReadError {
     Format(#[from] FormatError),
 }
 
-/// Whether a file of this name is a checkpoint, or one that is being written.
+/// Returns whether `name` is the name of the checkpoint file or of its temporary file.
 pub(crate) fn is_file_name(name: &str) -> bool {
     [NAME, TEMPORARY_NAME].contains(&name)
 }
 
-/// Reads the copy in `dir`, as far as it is whole; `None` when there never was one. Blocks.
+/// Reads the checkpoint copy in `dir` up to its last complete change. Returns `None` if the directory has no
+/// checkpoint file. Blocks on disk I/O.
 pub(crate) fn read(storage: &Arc<dyn Storage>, dir: &Path) -> Result<Option<Decoded>, ReadError> {
     let path = dir.join(NAME);
     if !storage.exists(&path)? {
@@ -65,8 +70,9 @@ pub(crate) fn read(storage: &Arc<dyn Storage>, dir: &Path) -> Result<Option<Deco
     Ok(Some(decode::decode(&files::read(&*storage.open(&path)?)?.into())?))
 }
 
-/// The newest of the copies in `dirs`; `None` when there never was one. A damaged or unreadable copy is passed over
-/// and reported as long as another one can be read (the module says why that is safe). Blocks.
+/// Returns the newest checkpoint among the copies in `dirs`, or `None` if there is no copy. A damaged or
+/// unreadable copy is logged and skipped if another copy is readable; the module documentation explains why
+/// this is safe. Blocks on disk I/O.
 pub(crate) fn newest<'a>(
     storage: &Arc<dyn Storage>,
     dirs: impl Iterator<Item = &'a Path>,
@@ -74,11 +80,11 @@ pub(crate) fn newest<'a>(
     newest_with(storage, dirs, |_, _| {})
 }
 
-/// Like [`newest`]; gives every copy that can be read to `see`.
+/// Returns the newest checkpoint like [`newest`], and also passes every readable copy to `visit`.
 fn newest_with<'a>(
     storage: &Arc<dyn Storage>,
     dirs: impl Iterator<Item = &'a Path>,
-    mut see: impl FnMut(&'a Path, &Decoded),
+    mut visit: impl FnMut(&'a Path, &Decoded),
 ) -> Result<Option<Checkpoint>, ReadError> {
     let mut newest: Option<Checkpoint> = None;
     let mut failed = None;
@@ -87,9 +93,10 @@ fn newest_with<'a>(
         match read(storage, dir) {
             Ok(Some(copy)) => {
                 if let Some(offset) = copy.unread {
-                    tracing::warn!(dir = %dir.display(), offset, "a copy of the checkpoint does not end with a whole change, as a crash leaves it");
+                    tracing::warn!(dir = %dir.display(), offset, "a copy of the checkpoint ends with an incomplete change, which is normal after a \
+                         crash; ignoring that change");
                 }
-                see(dir, &copy);
+                visit(dir, &copy);
                 if newest.as_ref().is_none_or(|other| rank(other) < rank(&copy.checkpoint)) {
                     newest = Some(copy.checkpoint);
                 }
@@ -97,7 +104,8 @@ fn newest_with<'a>(
             Ok(None) => {}
             Err(error @ ReadError::Format(FormatError::Newer { .. })) => return Err(error),
             Err(error) => {
-                tracing::error!(dir = %dir.display(), %error, "a copy of the checkpoint cannot be read");
+                tracing::error!(dir = %dir.display(), %error, "could not read a copy of the checkpoint; using the copy in another data directory if \
+                     there is one");
                 failed.get_or_insert(error);
             }
         }

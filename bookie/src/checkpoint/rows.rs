@@ -1,12 +1,12 @@
-//! The rows of a checkpoint: a live entry log, and what is known of a ledger besides its entries.
+//! Encodes and decodes the two kinds of checkpoint rows: a live entry log, and the state of a ledger.
 //!
 //! ```text
 //! log      log:u64 | dir:u32 | bytes:u64
 //! ledger   ledger:u64 | flags:u8 | [key[20]] | [lac:u64] | [len:u32 | explicit_lac[len]] | [deleted_ms:u64]
 //! ```
 //!
-//! Big-endian, in every version. Flags: 1 fenced, 2 key follows, 4 LAC follows, 8 explicit LAC follows, 16 deleted:
-//! `deleted_ms:u64` follows.
+//! The layout is the same in every format version, and integers are big-endian. The flags are 1 (fenced), 2
+//! (master key present), 4 (LAC present), 8 (explicit LAC present) and 16 (deleted; `deleted_ms` present).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -20,16 +20,16 @@ mod flag {
     pub(super) const ALL: u8 = FENCED | KEY | LAC | EXPLICIT_LAC | DELETED;
 }
 
-/// A live entry log.
+/// The checkpoint's record of an entry log that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LogRow {
     pub(crate) log: u64,
-    /// Which of the configured ledger directories.
+    /// The index of the entry log's directory among the configured ledger directories.
     pub(crate) dir: u32,
     pub(crate) bytes: u64,
 }
 
-/// What is known of a ledger besides its entries.
+/// The checkpoint's record of a ledger's state, excluding its entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LedgerRow {
     pub(crate) ledger: LedgerId,
@@ -37,7 +37,7 @@ pub(crate) struct LedgerRow {
     pub(crate) master_key: Option<[u8; 20]>,
     pub(crate) last_add_confirmed: Option<EntryId>,
     pub(crate) explicit_lac: Option<Bytes>,
-    /// When a fenced ledger was deleted (Unix time, ms).
+    /// The time at which the ledger was deleted, in Unix milliseconds. Set only for fenced ledgers.
     pub(crate) deleted_ms: Option<u64>,
 }
 
@@ -71,7 +71,10 @@ impl LedgerRow {
             out.put_u64(lac.0);
         }
         if let Some(body) = &self.explicit_lac {
-            out.put_u32(u32::try_from(body.len()).expect("an explicit LAC is bounded by the frame limit"));
+            out.put_u32(
+                u32::try_from(body.len())
+                    .expect("the frame limit keeps the length of an explicit LAC within a u32"),
+            );
             out.put_slice(body);
         }
         if let Some(ms) = self.deleted_ms {

@@ -1,4 +1,5 @@
-//! What is written is read back, what is not whole is noticed, and a file never grows without bound.
+//! Tests that checkpoints round-trip, that incomplete files are detected, and that a file never grows without
+//! bound.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
@@ -44,7 +45,7 @@ fn head(number: u64) -> Head {
     }
 }
 
-/// A base of number 4.
+/// Returns the checkpoint that is used as the base, with checkpoint number 4.
 fn checkpoint() -> Checkpoint {
     let Head { number, sequence, floor, next_log, incomplete } = head(4);
     let (logs, ledgers) = (vec![log(7), log(8)], vec![plain(1), full(2), plain(3)]);
@@ -69,7 +70,7 @@ fn second_change() -> Bytes {
     change.finish()
 }
 
-/// What is whole after so many changes.
+/// Returns the expected checkpoint after the first `changes` changes have been applied.
 fn after(changes: u64) -> Checkpoint {
     let Head { number, sequence, floor, next_log, incomplete } = head(4 + changes);
     let (logs, ledgers) = match changes {
@@ -85,7 +86,7 @@ fn file() -> Bytes {
 }
 
 #[test]
-fn decode_gives_back_what_the_base_and_its_changes_say() {
+fn decode_applies_the_base_and_its_changes() {
     let decoded = decode(&checkpoint().encode()).unwrap();
     assert_eq!(decoded.checkpoint, checkpoint());
     assert_eq!((decoded.ends, decoded.unread), (Some((4096, 4096)), None));
@@ -115,8 +116,8 @@ fn every_cut_is_noticed_unless_it_leaves_an_earlier_whole_file() {
                 let whole = cut.is_multiple_of(4096);
                 assert_eq!(decoded.unread.is_none(), whole, "cut at {cut}");
                 assert_eq!(decoded.ends.is_some(), whole, "cut at {cut}");
-                assert!(whole || decoded.is_cut, "cut at {cut}");
-                // A change is whole when only zeros behind it are missing.
+                assert!(whole || decoded.is_truncated, "cut at {cut}");
+                // A change counts as complete if only its trailing padding is missing.
                 let changes = decoded.checkpoint.number - 4;
                 assert!(
                     [(cut / 4096).saturating_sub(1), cut.div_ceil(4096) - 1].contains(&(changes as usize)),
@@ -155,7 +156,7 @@ fn a_change_follows_only_the_number_before_it() {
 }
 
 #[test]
-fn a_newer_version_is_told_apart_from_damage() {
+fn a_newer_version_is_distinguished_from_damage() {
     let mut bytes = BytesMut::from(&checkpoint().encode()[..]);
     bytes[11] = 9;
     assert_eq!(decode(&bytes.clone().freeze()).unwrap_err(), FormatError::Damaged);
@@ -177,11 +178,11 @@ fn open(storage: &Arc<dyn Storage>) -> (Copies, Option<Checkpoint>) {
 }
 
 #[test]
-fn a_copy_grows_by_changes_and_is_written_anew_before_they_outweigh_it() {
+fn a_copy_gets_a_new_base_before_its_changes_grow_too_large() {
     let (memory, storage) = storage();
     let (mut copies, found) = open(&storage);
     assert_eq!(found, None);
-    let (mut anew, mut longest) = (0, 0);
+    let (mut rewrites, mut longest) = (0, 0);
     for number in 5..1000 {
         let copy = copies.of(Path::new("/a"));
         if copy.needs_base(&storage, number) {
@@ -191,7 +192,7 @@ fn a_copy_grows_by_changes_and_is_written_anew_before_they_outweigh_it() {
                 &Encoder::base(InstanceId::from_bytes([7; 16]), head(number)).finish(),
             )
             .unwrap();
-            anew += 1;
+            rewrites += 1;
         } else {
             copy.append(&storage, number, &Encoder::change(head(number)).finish()).unwrap();
         }
@@ -199,7 +200,7 @@ fn a_copy_grows_by_changes_and_is_written_anew_before_they_outweigh_it() {
         let left: Arc<dyn Storage> = Arc::new(memory.crash(Unsynced::Lost));
         assert_eq!(newest(&left, [Path::new("/a")].into_iter()).unwrap().unwrap().number, number);
     }
-    assert!((3..6).contains(&anew), "{anew} times in 995");
+    assert!((3..6).contains(&rewrites), "the base was rewritten {rewrites} times in 995 checkpoints");
     assert!(longest < (1 << 20) + 16_384, "{longest} bytes");
 }
 
@@ -220,12 +221,12 @@ fn a_change_without_space_leaves_the_file_as_it_was_and_can_be_appended_again() 
 }
 
 #[test]
-fn what_is_behind_the_newest_whole_change_of_any_copy_is_written_anew() {
+fn a_stale_or_torn_copy_gets_a_new_base() {
     for (a, b, expected) in [
-        // The power went while the first copy, then while the second one, got its change.
+        // The power failed while the change was being appended to the first copy, or to the second copy.
         (&file()[..8250], &file()[..8192], 1),
         (&file()[..], &file()[..8250], 2),
-        // The last change has rotted in one.
+        // The last change is corrupt in one copy.
         (&file()[..8192 + 4095], &file()[..], 2),
         (&file()[..100], &file()[..4096], 0),
     ] {
@@ -252,7 +253,8 @@ fn a_file_that_others_have_changed_is_not_appended_to() {
     assert!(copies.of(Path::new("/a")).needs_base(&storage, 5));
 }
 
-/// For the figures in the module's comment: `cargo test -p magnetar-bookie --lib checkpoint::tests::bytes -- --nocapture`.
+/// Measures the sizes quoted in the module documentation. Run it with `cargo test -p magnetar-bookie --lib
+/// checkpoint::tests::bytes -- --nocapture`.
 #[test]
 fn bytes_of_a_flush_are_those_of_what_it_changed() {
     let row = |ledger| LedgerRow {

@@ -1,5 +1,5 @@
-//! Versions 1 and 2 of the checkpoint's file, one checksum over all of it. They are read, and replaced at the first
-//! flush.
+//! Decodes checkpoint format versions 1 and 2, which have a single checksum for the whole file. The first
+//! flush replaces such a file with the current format.
 //!
 //! ```text
 //! magic[8] | version:u32 | instance[16] | sequence:u64 | floor:u64 | next_log:u64 | logs:u64 | ledgers:u64 |
@@ -8,7 +8,7 @@
 //! crc32c:u32 over everything before it                                                     (big-endian)
 //! ```
 //!
-//! State: 1 incomplete.
+//! State bit 1 means incomplete.
 
 use bytes::{Buf, Bytes};
 use magnetar_proto_base::checksum::crc32c;
@@ -17,12 +17,12 @@ use super::format::{Checkpoint, FormatError, INCOMPLETE, MAGIC, VERSION};
 use super::rows::{LedgerRow, LogRow};
 use crate::identity::InstanceId;
 
-/// The last version of this kind.
+/// The last format version that has a single checksum for the whole file.
 const VERSION_MAX: u32 = 2;
 
 const FIXED_BYTES: usize = 8 + 4 + 16 + 5 * 8;
 
-/// Reads a whole file.
+/// Decodes a checkpoint file of format version 1 or 2.
 pub(super) fn decode(bytes: &Bytes) -> Result<Checkpoint, FormatError> {
     let Some(checked) = bytes.len().checked_sub(4).filter(|checked| *checked >= FIXED_BYTES) else {
         return Err(FormatError::Damaged);

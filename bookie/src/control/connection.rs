@@ -1,4 +1,4 @@
-//! Connections of the control ports: limited in number, and closed when idle.
+//! Accepts connections on the control ports, limits their number, and closes idle connections.
 
 use std::io;
 use std::pin::Pin;
@@ -16,44 +16,51 @@ use tokio::task::JoinSet;
 
 use super::Guard;
 
-/// Connections of one port at once: enough for scrapers, probes and a few operators. More wait to be accepted.
+/// Maximum number of concurrent connections per control port, which is enough for metrics scrapers, probes
+/// and a few operators. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 128;
 
-/// A connection without a completed exchange for so long is closed: it is silent, sends its request byte by byte, or
-/// does not take its answer. Scrapers return sooner, and the gRPC port pings its peers four times as often.
-const IDLE_MAX: Duration = Duration::from_secs(120);
+/// Time after which a connection without a completed request and response is closed. This covers peers that
+/// send nothing, send a request very slowly, or do not read the response. Scrapers poll more often than this,
+/// and the gRPC port pings its peers four times per period.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Pause after a failed accept, so that a lasting cause does not take a whole core.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, so that a persistent error does not cause a busy loop.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Takes connections for one port.
+/// Accepts the connections of one control port.
 pub(super) struct Acceptor {
     listener: Box<dyn Listener>,
     clock: SharedClock,
     guard: Arc<Guard>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     opening: JoinSet<Option<Connection>>,
-    cut: watch::Receiver<bool>,
+    abort: watch::Receiver<bool>,
 }
 
 impl Acceptor {
-    /// All connections end as soon as `cut` holds true.
+    /// Creates an acceptor for `listener`. All its connections are aborted as soon as `abort` becomes true.
     pub(super) fn new(
         listener: Box<dyn Listener>,
         clock: SharedClock,
         guard: Arc<Guard>,
-        cut: watch::Receiver<bool>,
+        abort: watch::Receiver<bool>,
     ) -> Self {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Acceptor { listener, clock, guard, places, opening: JoinSet::new(), cut }
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Acceptor { listener, clock, guard, permits, opening: JoinSet::new(), abort }
     }
 
-    /// The next connection whose handshake is done. Cancel-safe.
+    /// Returns the next connection that has completed its TLS handshake, if it uses TLS. Cancel-safe.
     pub(super) async fn next(&mut self) -> Connection {
         loop {
             let accepted = async {
-                let place = self.places.clone().acquire_owned().await.expect("the places are never closed");
-                self.listener.accept().await.map(|stream| (stream, place))
+                let permit = self
+                    .permits
+                    .clone()
+                    .acquire_owned()
+                    .await
+                    .expect("the connection semaphore is never closed");
+                self.listener.accept().await.map(|stream| (stream, permit))
             };
             let accepted = tokio::select! {
                 accepted = accepted => accepted,
@@ -63,17 +70,17 @@ impl Acceptor {
                 },
             };
             match accepted {
-                Ok((stream, place)) => self.open(stream, place),
+                Ok((stream, permit)) => self.open(stream, permit),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a control connection");
-                    self.clock.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "could not accept a connection on a control port; retrying after a short delay");
+                    self.clock.sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 
-    fn open(&mut self, stream: Stream, place: OwnedSemaphorePermit) {
-        let (guard, clock, mut cut) = (self.guard.clone(), self.clock.clone(), self.cut.clone());
+    fn open(&mut self, stream: Stream, permit: OwnedSemaphorePermit) {
+        let (guard, clock, mut abort) = (self.guard.clone(), self.clock.clone(), self.abort.clone());
         self.opening.spawn(async move {
             let mut deadline = clock.sleep(ADMISSION_TIME);
             let opened = tokio::select! {
@@ -82,34 +89,35 @@ impl Acceptor {
                 () = &mut deadline => return None,
             };
             let (stream, link) =
-                opened.inspect_err(|error| tracing::debug!(%error, "open a control connection")).ok()?;
+                opened.inspect_err(|error| tracing::debug!(%error, "could not set up a connection on a control port; closing it")).ok()?;
             let watched = link.clone();
-            let cut = async move {
+            let abort = async move {
                 tokio::select! {
-                    // Without its port a connection is cut too.
-                    _ = cut.wait_for(|cut| *cut) => {}
+                    // The connection is also aborted if its port has been dropped.
+                    _ = abort.wait_for(|abort| *abort) => {}
                     () = watched.overdue(deadline) => {}
                 }
             };
             let Stream { reader, writer, .. } = stream;
-            let (idle, cut) = (clock.sleep(IDLE_MAX).fuse(), cut.boxed().fuse());
-            Some(Connection { link, reader, writer, clock, idle, answered: true, cut, _place: place })
+            let (idle, abort) = (clock.sleep(IDLE_TIMEOUT).fuse(), abort.boxed().fuse());
+            Some(Connection { link, reader, writer, clock, idle, responded: true, abort, _permit: permit })
         });
     }
 }
 
-/// One connection. Reads and writes fail once it was idle for too long or is cut.
+/// A connection to a control port. Reads and writes fail once the connection has been idle for too long or
+/// has been aborted.
 pub(super) struct Connection {
     pub(super) link: Link,
     reader: ReadHalf,
     writer: WriteHalf,
     clock: SharedClock,
     idle: Fuse<BoxFuture<'static, ()>>,
-    /// The last bytes were sent, so that the next ones received begin an exchange.
-    answered: bool,
-    cut: Fuse<BoxFuture<'static, ()>>,
-    /// Frees the place at the port.
-    _place: OwnedSemaphorePermit,
+    /// Whether the last I/O was a write, so that the next bytes received start a new request.
+    responded: bool,
+    abort: Fuse<BoxFuture<'static, ()>>,
+    /// The permit that counts this connection towards the port's connection limit.
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connection {
@@ -117,12 +125,12 @@ impl Connection {
         check(&mut self.idle, io::ErrorKind::TimedOut, context)
     }
 
-    fn check_cut(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        check(&mut self.cut, io::ErrorKind::ConnectionAborted, context)
+    fn check_aborted(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        check(&mut self.abort, io::ErrorKind::ConnectionAborted, context)
     }
 }
 
-/// Fails with `error` once `end` is ready.
+/// Returns `error` if the future `end` has completed.
 fn check(
     end: &mut Fuse<BoxFuture<'static, ()>>,
     error: io::ErrorKind,
@@ -137,11 +145,11 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check_cut(context)?;
+        self.check_aborted(context)?;
         match Pin::new(&mut self.reader).poll_read(context, into) {
             Poll::Ready(result) => {
-                if std::mem::take(&mut self.answered) {
-                    self.idle = self.clock.sleep(IDLE_MAX).fuse();
+                if std::mem::take(&mut self.responded) {
+                    self.idle = self.clock.sleep(IDLE_TIMEOUT).fuse();
                 }
                 Poll::Ready(result)
             }
@@ -159,11 +167,11 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_cut(context)?;
+        self.check_aborted(context)?;
         match Pin::new(&mut self.writer).poll_write(context, bytes) {
             Poll::Ready(result) => {
-                self.answered = true;
-                self.idle = self.clock.sleep(IDLE_MAX).fuse();
+                self.responded = true;
+                self.idle = self.clock.sleep(IDLE_TIMEOUT).fuse();
                 Poll::Ready(result)
             }
             Poll::Pending => {
@@ -174,7 +182,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check_cut(context)?;
+        self.check_aborted(context)?;
         Pin::new(&mut self.writer).poll_flush(context)
     }
 

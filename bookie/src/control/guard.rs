@@ -1,4 +1,5 @@
-//! The check point of both control ports. It stands in front of all paths: one that is not listed here is for superusers.
+//! Authenticates and authorises requests on both control ports. Every path requires a superuser unless this
+//! module lists it as an exception.
 
 use std::io;
 use std::sync::Arc;
@@ -17,17 +18,18 @@ use tonic::{Code, Status};
 use super::Control;
 use crate::Config;
 
-/// For probes, which have no credentials.
-const PUBLIC: [&str; 3] =
+/// Paths that need no authentication, because health probes have no credentials.
+const PUBLIC_PATHS: [&str; 3] =
     ["/api/v1/bookie/is_ready", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
-/// Also for the roles that may read metrics.
-const METRICS: [&str; 2] = ["/metrics", "/heartbeat"];
-/// Methods of gRPC that change the bookie. Over HTTP, PUT does.
-const CHANGES: [&str; 3] = ["/SetReadOnly", "/Drain", "/TriggerGc"];
-/// The first byte of a TLS handshake. No request of HTTP begins with it.
+/// Paths that the metrics roles may access in addition to superusers.
+const METRICS_PATHS: [&str; 2] = ["/metrics", "/heartbeat"];
+/// The gRPC methods that modify the bookie and are audit-logged. Over HTTP, every PUT request is
+/// audit-logged.
+const MUTATING_METHODS: [&str; 3] = ["/SetReadOnly", "/Drain", "/TriggerGc"];
+/// The first byte of a TLS handshake. No HTTP request starts with this byte.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Of one port.
+/// The TLS and authentication settings of one control port.
 pub(crate) struct Guard {
     tls: Option<Arc<TlsServer>>,
     tls_required: bool,
@@ -45,7 +47,8 @@ impl Guard {
         Ok(Arc::new(Self { tls: tls.map(Arc::new), tls_required: config.tls_required, authenticator }))
     }
 
-    /// Does the handshake if the peer begins one: a control port serves with and without TLS.
+    /// Performs the TLS handshake if the peer starts one. A control port accepts both TLS and plaintext
+    /// connections.
     pub(super) async fn open(&self, mut stream: Stream) -> io::Result<(Stream, Link)> {
         let mut link = Link::plain(&stream.peer);
         if let Some(tls) = &self.tls {
@@ -61,19 +64,21 @@ impl Guard {
         Ok((stream, link))
     }
 
-    /// The caller's role, where it must have one.
+    /// Checks that the caller may access `path`. Returns the caller's role, or `None` if the path needs no
+    /// authentication.
     async fn admit(
         &self,
         path: &str,
         credentials: Credentials,
         link: &Link,
     ) -> Result<Option<String>, Status> {
-        let Some(authenticator) = self.authenticator.as_ref().filter(|_| !PUBLIC.contains(&path)) else {
+        let Some(authenticator) = self.authenticator.as_ref().filter(|_| !PUBLIC_PATHS.contains(&path))
+        else {
             return Ok(None);
         };
         if self.tls_required && !link.is_encrypted {
             return Err(Status::permission_denied(
-                "this bookie takes requests over TLS only; use it on this port",
+                "this bookie accepts requests over TLS only; connect to this port with TLS",
             ));
         }
         let role = match authenticator.authenticate(&credentials, link).await {
@@ -82,15 +87,18 @@ impl Guard {
             Err(error) => return Err(Status::unauthenticated(error.to_string())),
         };
         let roles = authenticator.roles();
-        if roles.superusers.contains(&role) || (METRICS.contains(&path) && roles.metrics.contains(&role)) {
+        if roles.superusers.contains(&role)
+            || (METRICS_PATHS.contains(&path) && roles.metrics.contains(&role))
+        {
             link.admitted.give();
             return Ok(Some(role));
         }
-        Err(Status::permission_denied(format!("role {role:?} is no superuser")))
+        Err(Status::permission_denied(format!("role {role:?} is not a superuser")))
     }
 }
 
-/// Around every handler: refuses who may not call it, and logs changes.
+/// Rejects unauthorised requests, and writes an audit log line for each request that modifies the bookie.
+/// Runs as middleware around every handler.
 pub(super) async fn check(
     State((guard, control)): State<(Arc<Guard>, Arc<Control>)>,
     request: Request,
@@ -101,11 +109,11 @@ pub(super) async fn check(
     let role = match guard.admit(&path, Credentials::of_headers(request.headers()), &link).await {
         Ok(role) => role,
         Err(status) => {
-            tracing::info!(from, path, reason = status.message(), "refused a call");
-            return refusal(&request, status);
+            tracing::info!(from, path, reason = status.message(), "rejected a request on a control port");
+            return rejection_response(&request, status);
         }
     };
-    let changes = request.method() == Method::PUT || CHANGES.iter().any(|name| path.ends_with(name));
+    let changes = request.method() == Method::PUT || MUTATING_METHODS.iter().any(|name| path.ends_with(name));
     let before = control.mode();
     let response = next.run(request).await;
     if changes {
@@ -116,7 +124,7 @@ pub(super) async fn check(
     response
 }
 
-fn refusal(request: &Request, status: Status) -> Response {
+fn rejection_response(request: &Request, status: Status) -> Response {
     let kind = request.headers().get(header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return status.into_http();

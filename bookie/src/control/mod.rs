@@ -1,6 +1,6 @@
-//! The control ports, HTTP and gRPC: what operators and their tools can see and change of a running bookie. The bookie
-//! starts them and tells them its phase. They must never hold up a request of the BookKeeper protocol: they copy what
-//! they show, a bounded portion at a time.
+//! The HTTP and gRPC control ports, through which operators inspect and manage a running bookie. The bookie
+//! starts the ports and reports its lifecycle phase to them. The ports must never delay a BookKeeper protocol
+//! request, so they copy engine state in bounded portions.
 
 mod connection;
 mod grpc;
@@ -21,72 +21,73 @@ pub(crate) use self::grpc::GrpcPort;
 pub(crate) use self::guard::Guard;
 pub(crate) use self::http::HttpPort;
 pub(crate) use self::port::Port;
-pub(crate) use self::switch::Switch;
+pub(crate) use self::switch::ReadOnlySwitch;
 use crate::engine::gc::SweepRequest;
 use crate::engine::{Engine, Mode};
 use crate::identity::InstanceId;
 use crate::metrics::{Gauges, ServerStatus};
 use crate::server::Durable;
 
-/// After this time clients have given up: a journal that takes longer stores nothing for them.
-const JOURNAL_MAX: Duration = Duration::from_secs(5);
+/// Time for which a health check waits for the journal to sync. Clients have already timed out when a sync
+/// takes longer than this.
+const JOURNAL_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two looks whether the journal is durable.
-const JOURNAL_PAUSE: Duration = Duration::from_millis(10);
+/// Interval at which a health check polls whether the journal has synced.
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The phase of the bookie's life; it never goes back.
+/// The lifecycle phase of the bookie. The phase only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Not announced yet.
+    /// The bookie is not yet registered in the metadata store.
     Starting,
     Serving,
     Stopping,
 }
 
-/// Facts that do not change while a bookie runs.
-pub(crate) struct About {
+/// Information about a bookie that does not change while it runs.
+pub(crate) struct BookieInfo {
     pub(crate) bookie: BookieId,
     pub(crate) instance: InstanceId,
-    /// `host:port` that clients are told.
+    /// The `host:port` advertised to clients.
     pub(crate) address: String,
     pub(crate) journal_dir: PathBuf,
 }
 
-/// Text in Prometheus' format from outside the bookie.
-pub(crate) type MoreMetrics = Box<dyn Fn() -> String + Send + Sync>;
+/// A source of additional metrics, in Prometheus text format, from outside the bookie crate.
+pub(crate) type ExtraMetrics = Box<dyn Fn() -> String + Send + Sync>;
 
-/// The state that both ports share.
+/// The state shared by the HTTP and gRPC control ports.
 pub(crate) struct Control {
     engine: Arc<Engine<Durable>>,
     clock: SharedClock,
-    about: About,
-    switch: Arc<Switch>,
+    info: BookieInfo,
+    switch: Arc<ReadOnlySwitch>,
     gc: Arc<SweepRequest>,
     phase: watch::Sender<Phase>,
-    more_metrics: OnceLock<MoreMetrics>,
+    extra_metrics: OnceLock<ExtraMetrics>,
 }
 
 impl Control {
     pub(crate) fn new(
         engine: Arc<Engine<Durable>>,
         clock: SharedClock,
-        about: About,
-        switch: Arc<Switch>,
+        info: BookieInfo,
+        switch: Arc<ReadOnlySwitch>,
     ) -> Arc<Self> {
         let (phase, _) = watch::channel(Phase::Starting);
         Arc::new(Control {
             engine,
             clock,
-            about,
+            info,
             switch,
             gc: Arc::default(),
             phase,
-            more_metrics: OnceLock::new(),
+            extra_metrics: OnceLock::new(),
         })
     }
 
-    /// Notes the phase that the bookie has reached.
-    pub(crate) fn reached(&self, phase: Phase) {
+    /// Advances the lifecycle phase to `phase`. Does nothing if the bookie is already in a later phase.
+    pub(crate) fn advance_phase(&self, phase: Phase) {
         self.phase.send_if_modified(|now| {
             let forwards = phase > *now;
             *now = phase.max(*now);
@@ -94,12 +95,12 @@ impl Control {
         });
     }
 
-    /// Adds metrics to the bookie's; only the first source counts.
-    pub(crate) fn add_metrics(&self, source: MoreMetrics) {
-        let _ = self.more_metrics.set(source);
+    /// Registers a source of additional metrics. Only the first call has an effect.
+    pub(crate) fn add_metrics(&self, source: ExtraMetrics) {
+        let _ = self.extra_metrics.set(source);
     }
 
-    /// The operators' requests for the garbage collector.
+    /// Returns the handle through which operators trigger a garbage collection sweep.
     pub(crate) fn gc(&self) -> Arc<SweepRequest> {
         self.gc.clone()
     }
@@ -112,16 +113,16 @@ impl Control {
         self.engine.failure().borrow().is_some()
     }
 
-    /// Whether the bookie is announced and serves.
+    /// Returns whether the bookie is registered and serving requests.
     fn is_ready(&self) -> bool {
         self.phase() == Phase::Serving && !self.has_failed()
     }
 
-    /// Why no ordinary entry can be stored now, in one line that says what to do; `None` when one can. Waits up to
-    /// [`JOURNAL_MAX`].
+    /// Returns a one-line explanation, with advice, of why the bookie cannot store ordinary entries, or
+    /// `None` if it can. Waits up to [`JOURNAL_SYNC_TIMEOUT`] for the journal to sync.
     async fn why_not_storing(&self) -> Option<String> {
         if let Some(failure) = &*self.engine.failure().borrow() {
-            return Some(format!("the bookie has failed: {failure}; see to its disk and start it again"));
+            return Some(format!("the bookie has failed: {failure}; check its disk and restart it"));
         }
         match self.phase() {
             Phase::Starting => return Some("the bookie is starting".into()),
@@ -135,13 +136,14 @@ impl Control {
         }
         let (durable, since) = (self.engine.last_accepted(), self.clock.now());
         while !self.engine.is_durable(durable) {
-            if self.clock.now() - since > JOURNAL_MAX {
-                let (dir, seconds) = (self.about.journal_dir.display(), JOURNAL_MAX.as_secs());
+            if self.clock.now() - since > JOURNAL_SYNC_TIMEOUT {
+                let (dir, seconds) = (self.info.journal_dir.display(), JOURNAL_SYNC_TIMEOUT.as_secs());
                 return Some(format!(
-                    "the journal in {dir} has made nothing durable for {seconds} s: see to its disk and to the bookie's log"
+                    "the journal in {dir} has not completed a sync for {seconds} s: check its disk and the \
+                     bookie's log"
                 ));
             }
-            self.clock.sleep(JOURNAL_PAUSE).await;
+            self.clock.sleep(JOURNAL_POLL_INTERVAL).await;
         }
         None
     }
@@ -158,14 +160,15 @@ impl Control {
         }
     }
 
-    /// Makes the bookie read-only for the operator, or no longer, now and after a restart; the error says what to do.
+    /// Sets or clears the operator's read-only flag and persists it across restarts. Returns the resulting
+    /// mode.
     async fn set_read_only(&self, on: bool) -> Result<Mode, String> {
         let (engine, switch) = (self.engine.clone(), self.switch.clone());
         let set = tokio::task::spawn_blocking(move || switch.set(&engine, on)).await;
         match set {
             Ok(Ok(())) => Ok(self.mode()),
             Ok(Err(error)) => {
-                let dir = self.about.journal_dir.display();
+                let dir = self.info.journal_dir.display();
                 Err(format!(
                     "the bookie is read-only now, but that cannot be recorded in {dir}: {error}; repair it and ask again"
                 ))
@@ -174,7 +177,7 @@ impl Control {
         }
     }
 
-    /// The figures of this moment; `None` when the runtime ends.
+    /// Returns the current values of the gauges, or `None` if the runtime is shutting down.
     async fn gauges(&self) -> Option<Gauges> {
         let (engine, status) = (self.engine.clone(), self.status());
         tokio::task::spawn_blocking(move || engine.gauges(status)).await.ok()

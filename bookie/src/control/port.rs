@@ -13,22 +13,23 @@ use tokio::task::JoinHandle;
 use super::Guard;
 use super::connection::Acceptor;
 
-/// How long requests under way have to end when the port is closed.
-const GRACE: Duration = Duration::from_secs(1);
+/// Time that requests in progress are given to finish when the port is closed.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-/// A served port. Dropping it cuts its connections.
+/// A running control port. Dropping this value aborts the port's connections.
 pub(crate) struct Port {
     local_addr: SocketAddr,
     clock: SharedClock,
-    /// No more requests are taken.
+    /// Set to true to stop accepting requests.
     stop: watch::Sender<bool>,
-    /// Connections end.
-    cut: watch::Sender<bool>,
+    /// Set to true to abort all connections.
+    abort: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
 impl Port {
-    /// Serves `listener` by the future that `serve` makes of its connections and the signal to stop.
+    /// Spawns the future returned by `serve`, which receives an acceptor for `listener` and a future that
+    /// completes when the port must stop.
     pub(super) fn start<F>(
         listener: Box<dyn Listener>,
         clock: SharedClock,
@@ -39,32 +40,33 @@ impl Port {
         F: Future<Output = ()> + Send + 'static,
     {
         let (stop, mut stopped) = watch::channel(false);
-        let (cut, cutting) = watch::channel(false);
+        let (abort, aborted) = watch::channel(false);
         let local_addr = listener.local_addr();
-        let acceptor = Acceptor::new(listener, clock.clone(), guard, cutting);
+        let acceptor = Acceptor::new(listener, clock.clone(), guard, aborted);
         let stopped = async move {
-            // Without its port the task stops too.
+            // The task also stops if the `Port` has been dropped.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let task = tokio::spawn(serve(acceptor, Box::pin(stopped)));
-        Port { local_addr, clock, stop, cut, task }
+        Port { local_addr, clock, stop, abort, task }
     }
 
-    /// Where it listens.
+    /// Returns the address on which the port listens.
     pub(crate) fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Takes no more requests, lets those under way be answered for a while, and closes the connections.
+    /// Stops accepting requests, waits up to [`SHUTDOWN_GRACE`] for requests in progress, and closes the connections.
     pub(crate) async fn close(mut self) {
         self.stop.send_replace(true);
         tokio::select! {
-            // A panic there has been reported by the panic hook.
+            // If the task panicked, the panic hook has already reported it.
             _ = &mut self.task => {}
-            () = self.clock.sleep(GRACE) => {
-                self.cut.send_replace(true);
+            () = self.clock.sleep(SHUTDOWN_GRACE) => {
+                self.abort.send_replace(true);
                 self.task.abort();
-                // The port is free again when this returns.
+                // Wait for the aborted task, so that the listening socket is closed when this function
+                // returns.
                 let _ = (&mut self.task).await;
             }
         }
@@ -73,7 +75,7 @@ impl Port {
 
 impl Drop for Port {
     fn drop(&mut self) {
-        self.cut.send_replace(true);
+        self.abort.send_replace(true);
         self.task.abort();
     }
 }

@@ -1,5 +1,5 @@
-//! The operator's read-only switch, kept over restarts: on when an empty file exists in the journal directory, so that
-//! no crash leaves it half set.
+//! Persists the operator's read-only flag across restarts. The flag is set if an empty marker file exists in
+//! the journal directory, so a crash cannot leave it partly written.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,20 +11,20 @@ use crate::engine::{Engine, ReadOnlyReason};
 
 const NAME: &str = "READ_ONLY";
 
-/// See the module.
-pub(crate) struct Switch {
+/// The operator's read-only flag, stored as a marker file in the journal directory.
+pub(crate) struct ReadOnlySwitch {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// Held while the switch changes, so that the file and the engine agree.
+    /// A lock held while the flag changes, so that the marker file and the engine stay consistent.
     changing: Mutex<()>,
 }
 
-impl Switch {
+impl ReadOnlySwitch {
     pub(crate) fn new(storage: Arc<dyn Storage>, journal_dir: PathBuf) -> Self {
-        Switch { storage, dir: journal_dir, changing: Mutex::new(()) }
+        ReadOnlySwitch { storage, dir: journal_dir, changing: Mutex::new(()) }
     }
 
-    /// Makes the engine read-only if the switch is on. Blocks.
+    /// Makes the engine read-only if the marker file exists. Blocks on disk I/O.
     pub(crate) fn restore<T: Send + 'static>(&self, engine: &Engine<T>) -> io::Result<()> {
         if self.storage.exists(&self.dir.join(NAME))? {
             engine.set_read_only(ReadOnlyReason::Operator, true);
@@ -32,11 +32,12 @@ impl Switch {
         Ok(())
     }
 
-    /// Makes the engine read-only for the operator, or no longer, now and after a restart. After an error the engine is
-    /// read-only, and what a restart brings is not known. Idempotent. Blocks.
+    /// Sets or clears the operator's read-only flag, in the engine and on disk. After an error the engine
+    /// stays read-only, and the state after a restart is unknown. Idempotent. Blocks on disk I/O.
     pub(super) fn set<T: Send + 'static>(&self, engine: &Engine<T>, on: bool) -> io::Result<()> {
-        let _one_at_a_time = self.changing.lock().expect("nothing panics while the switch changes");
-        // The engine is switched on before the file and off after it: it never takes an add while the file forbids it.
+        let _one_at_a_time = self.changing.lock().expect("the read-only switch lock is not poisoned");
+        // The engine becomes read-only before the file is created, and writable only after the file is
+        // removed. The engine therefore never accepts an add while the file exists.
         if on {
             engine.set_read_only(ReadOnlyReason::Operator, true);
         }
@@ -54,7 +55,8 @@ impl Switch {
                 self.storage.create(&path)?.sync_data()?;
             }
         }
-        // Also when nothing changed: an earlier attempt may have failed here.
+        // Sync the directory even if nothing changed, because an earlier attempt may have failed at this
+        // step.
         self.storage.sync_dir(&self.dir)
     }
 }

@@ -1,4 +1,4 @@
-//! Background tasks: started and stopped together, and limited in their rate.
+//! Starts and stops the background tasks as a group, and limits their I/O rate.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -12,63 +12,63 @@ use tokio::task::JoinHandle;
 use crate::engine::Engine;
 use crate::error::FatalError;
 
-/// The tasks of one bookie.
+/// The background tasks of one bookie.
 #[derive(Debug)]
 pub(crate) struct Background {
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// Tells a task that it must end.
+/// A signal that asks a background task to stop.
 #[derive(Clone, Debug)]
-pub(crate) struct Stop(watch::Receiver<bool>);
+pub(crate) struct StopSignal(watch::Receiver<bool>);
 
 impl Background {
     pub(crate) fn new() -> Self {
         Background { stop: watch::channel(false).0, tasks: Vec::new() }
     }
 
-    pub(crate) fn stop(&self) -> Stop {
-        Stop(self.stop.subscribe())
+    pub(crate) fn stop(&self) -> StopSignal {
+        StopSignal(self.stop.subscribe())
     }
 
-    /// Starts a task, which must end soon after its [`Stop`].
+    /// Spawns a background task. The task must finish soon after its [`StopSignal`] signal fires.
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(tokio::spawn(task));
     }
 
-    /// Ends all tasks and waits for them: afterwards none of them touches a file.
+    /// Signals all tasks to stop and waits for them. No task accesses a file after this returns.
     pub(crate) async fn end(self) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            // A panic of the task has been reported by the panic hook.
+            // If the task panicked, the panic hook has already reported it.
             let _ = task.await;
         }
     }
 
-    /// Ends all tasks wherever they are, as a crash does.
+    /// Aborts all tasks without waiting for them, like a crash.
     pub(crate) fn abort(&self) {
         self.stop.send_replace(true);
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 
-impl Stop {
+impl StopSignal {
     pub(crate) fn requested(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// Resolves when the task must end. Cancel-safe.
+    /// Waits until the task is asked to stop. Cancel-safe.
     pub(crate) async fn wait(&self) {
-        // The sender is dropped only with the bookie.
+        // The sender is dropped only when the bookie is dropped, which also means that the task must stop.
         let _ = self.0.clone().wait_for(|stop| *stop).await;
     }
 }
 
-/// Delay of the timers that is made up for.
+/// Maximum timer delay that the rate limiter compensates for by allowing a burst.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
-/// A rate in bytes a second.
+/// A limit on the bytes per second that a background task reads or writes.
 pub(crate) struct RateLimit {
     clock: SharedClock,
     bytes_per_second: u64,
@@ -76,21 +76,23 @@ pub(crate) struct RateLimit {
 }
 
 impl RateLimit {
-    /// `bytes_per_second` is at least 1.
+    /// Creates a rate limit. `bytes_per_second` must be at least 1.
     pub(crate) fn new(clock: SharedClock, bytes_per_second: u64) -> Self {
         let mut limiter = RateLimiter::new(bytes_per_second, Duration::from_secs(1), CATCH_UP_MAX);
-        // There is nothing to make up for yet.
+        // Start with an empty budget, so that there is no initial burst.
         limiter.spend(limiter.left(clock.now()), clock.now());
         RateLimit { clock, bytes_per_second, limiter }
     }
 
-    /// Bytes to handle between two looks at the clock, so that the rate is kept over short times too.
+    /// Returns the number of bytes to process per step: a tenth of a second's budget, but at most
+    /// `bytes_max`. Small steps keep the rate even over short periods.
     pub(crate) fn step(&self, bytes_max: u64) -> usize {
         bytes_max.min(self.bytes_per_second.div_ceil(10)) as usize
     }
 
-    /// Waits until `bytes` more were allowed. Ends at once when stopped.
-    pub(crate) async fn took(&mut self, bytes: u64, stop: &Stop) {
+    /// Charges `bytes` to the rate limit and sleeps until the limit allows more. Returns immediately if the
+    /// task is asked to stop.
+    pub(crate) async fn throttle(&mut self, bytes: u64, stop: &StopSignal) {
         let pause = self.limiter.spend(bytes, self.clock.now());
         tokio::select! {
             () = self.clock.sleep(pause) => {}
@@ -99,7 +101,7 @@ impl RateLimit {
     }
 }
 
-/// Runs a blocking step. An error means that the runtime is ending.
+/// Runs `step` on a blocking thread. Returns an error if the runtime is shutting down.
 pub(crate) async fn blocking<T: Send + 'static, R: Send + 'static>(
     engine: &Arc<Engine<T>>,
     step: impl FnOnce(&Engine<T>) -> R + Send + 'static,

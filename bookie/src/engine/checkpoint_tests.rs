@@ -1,4 +1,5 @@
-//! What a flush writes of the checkpoint, and what a start makes of one whose last change is torn or rotten.
+//! Tests what a flush writes to the checkpoint, and how startup handles a checkpoint whose last change is
+//! torn or corrupt.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,12 +33,13 @@ fn bytes(memory: &MemoryStorage) -> Vec<usize> {
     copies().iter().map(|path| memory.read(path).unwrap().len()).collect()
 }
 
-/// Cuts the last change off every copy, or flips a bit in it.
-fn lose_last_change(memory: &MemoryStorage, rotten: bool) {
+/// Damages the last change in every checkpoint copy, by flipping a bit if `corrupt` is set and by truncating
+/// the file otherwise.
+fn lose_last_change(memory: &MemoryStorage, corrupt: bool) {
     for path in copies() {
         let mut whole = memory.read(&path).unwrap();
         let at = whole.len() - 4096 + 30;
-        if rotten {
+        if corrupt {
             whole[at] ^= 4;
         } else {
             whole.truncate(at);
@@ -47,7 +49,7 @@ fn lose_last_change(memory: &MemoryStorage, rotten: bool) {
 }
 
 #[test]
-fn a_flush_writes_what_it_changed_and_every_copy_says_the_same() {
+fn a_flush_writes_only_its_changes_and_all_copies_agree() {
     let (memory, storage, store) = new();
     for ledger in 0..3000 {
         store.engine.turn().fence(LedgerId(ledger), &KEY).unwrap();
@@ -56,7 +58,7 @@ fn a_flush_writes_what_it_changed_and_every_copy_says_the_same() {
     store.flush();
     let base = bytes(&memory);
     assert!(base[0] > 90_000 && base[0] == base[1], "{base:?}");
-    // One of them is only forgotten, one leaves a memory of its fence, and one comes anew.
+    // One ledger is simply removed, one is removed but keeps its fence, and one is new.
     store.engine.forget(&[LedgerId(7)], 5);
     store.put(5000, 0, 0);
     store.engine.forget(&[LedgerId(5000)], 5);
@@ -75,14 +77,14 @@ fn a_flush_writes_what_it_changed_and_every_copy_says_the_same() {
     again.holds(4000, [0]);
     again.holds(5001, [0]);
     assert_eq!(again.engine.turn().fence(LedgerId(2999), &KEY), Ok(true));
-    // The start has found files that it can go on with.
+    // The restarted engine appends to the existing checkpoint files instead of writing a new base.
     again.put(4000, 1, 0);
     again.flush();
     assert_eq!(bytes(&memory), [base[0] + 2 * 4096, base[1] + 2 * 4096]);
 }
 
 #[test]
-fn a_ledger_that_comes_back_after_it_was_forgotten_is_named() {
+fn a_ledger_recreated_after_removal_is_in_the_checkpoint() {
     let (memory, _, store) = new();
     store.put(1, 0, 0);
     store.flush();
@@ -90,10 +92,10 @@ fn a_ledger_that_comes_back_after_it_was_forgotten_is_named() {
     store.put(1, 1, 0);
     store.flush();
     assert_eq!(read(&memory, 1).ledgers[0].last_add_confirmed, Some(EntryId(0)));
-    // A checkpoint that does not come about forgets nothing of that.
+    // A checkpoint that fails for lack of space must not lose these pending changes.
     store.engine.forget(&[LedgerId(1)], 5);
     store.put(2, 0, 0);
-    while store.engine.journal.files.give_up_spare() {}
+    while store.engine.journal.files.remove_spare() {}
     memory.set_free(3000);
     assert!(!store.engine.write_checkpoint(&mut store.engine.flush.hold()).unwrap());
     memory.set_free(1 << 30);
@@ -107,16 +109,16 @@ fn a_ledger_that_comes_back_after_it_was_forgotten_is_named() {
 
 #[test]
 fn a_last_change_that_nothing_depended_on_may_be_torn_in_every_copy() {
-    for rotten in [false, true] {
+    for corrupt in [false, true] {
         let (memory, storage, store) = new();
         store.add(1, 0..5);
         store.flush();
         store.add(1, 5..10);
         store.engine.turn().fence(LedgerId(1), &KEY).unwrap();
-        // No segment of the journal is freed: they are larger than that.
+        // This flush frees no journal segment, because less than one segment has been written.
         store.flush();
         store.engine.abandon();
-        lose_last_change(&memory, rotten);
+        lose_last_change(&memory, corrupt);
         let again = Store::open(&storage);
         assert!(!again.engine.mode().borrow().is_read_only());
         again.holds(1, 0..10);
@@ -128,11 +130,11 @@ fn a_last_change_that_nothing_depended_on_may_be_torn_in_every_copy() {
 }
 
 #[test]
-fn a_last_change_for_which_journal_segments_were_freed_is_missed() {
+fn losing_a_change_that_freed_journal_segments_is_detected() {
     let (memory, storage, store) = new();
     store.add(1, 0..5);
     store.flush();
-    // More than a segment.
+    // These entries fill more than one journal segment.
     store.add(2, 0..1500);
     store.engine.turn().fence(LedgerId(1), &KEY).unwrap();
     store.flush();
@@ -149,15 +151,15 @@ fn a_last_change_for_which_journal_segments_were_freed_is_missed() {
 }
 
 #[test]
-fn a_last_change_for_which_logs_were_unlinked_is_missed_and_their_copy_is_kept() {
+fn losing_a_change_that_removed_logs_is_detected_and_the_rewritten_log_is_kept() {
     let (memory, storage, store) = new();
     store.add(1, 0..5);
     store.add(2, 0..5);
     store.flush();
     store.engine.forget(&[LedgerId(2)], 5);
-    let mut under_way = store.engine.begin_compaction(&[1]).unwrap();
-    while store.engine.copy_some(&mut under_way, 1 << 20).unwrap() > 0 {}
-    store.engine.finish_compaction(under_way).unwrap();
+    let mut job = store.engine.begin_compaction(&[1]).unwrap();
+    while store.engine.copy_some(&mut job, 1 << 20).unwrap() > 0 {}
+    store.engine.finish_compaction(job).unwrap();
     store.engine.abandon();
     lose_last_change(&memory, true);
     for _ in 0..2 {
@@ -175,7 +177,7 @@ fn a_power_cut_between_two_copies_leaves_the_newer_one_to_start_from() {
     store.add(1, 0..5);
     store.flush();
     store.add(1, 5..10);
-    // The first copy gets its change, the second one half of it.
+    // The first copy receives the whole change, and the second copy receives only half of it.
     let writes = memory.writes();
     store.flush();
     let in_flush = memory.writes() - writes;

@@ -1,5 +1,6 @@
-//! The checkpointer: gathers what has changed since the last checkpoint, holding the engine's lock for a moment at a
-//! time, and writes it into every directory. A copy that is missing or long is written anew, from everything.
+//! Writes checkpoints. The checkpointer collects the changes since the last checkpoint, taking the engine
+//! lock only briefly each time, and appends them to the copy in every data directory. A copy that is missing
+//! or has grown too long is rewritten from the full state.
 
 use bytes::Bytes;
 use magnetar_common::storage::is_full;
@@ -8,31 +9,33 @@ use magnetar_proto_base::ids::LedgerId;
 use super::dirs::Dirs;
 use super::disk::Disk;
 use super::{LEDGERS_PER_TURN, State};
-use crate::checkpoint::{Checkpoint, Copies, Encoder, Failed, Head, LogRow};
+use crate::checkpoint::{Checkpoint, Copies, Encoder, Head, LogRow, UpdateError};
 use crate::error::FatalError;
 
-/// The part of the journal that the durable checkpoint replaces.
+/// The journal position that a checkpoint covers: the last record's sequence number, and the oldest segment
+/// that is still needed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Covered {
+pub(super) struct JournalCoverage {
     pub(super) sequence: u64,
     pub(super) floor: u64,
 }
 
-/// Keeps the copies of the checkpoint, and knows what is in them.
+/// Writes the copies of the checkpoint and tracks what the last checkpoint contains.
 pub(super) struct Checkpointer {
-    /// Of the last checkpoint.
+    /// The number of the last checkpoint.
     number: u64,
-    /// The logs that it names, ascending.
+    /// The entry logs that the last checkpoint lists, sorted by id.
     logs: Vec<LogRow>,
     copies: Copies,
 }
 
-/// How to reach the engine's state for a moment.
+/// A callback that runs a closure with brief exclusive access to the engine's state.
 pub(super) type WithState<'a> = &'a mut dyn FnMut(&mut dyn FnMut(&mut State));
 
-/// The bytes to write, and what to put back when they cannot be written.
+/// An encoded checkpoint, with the changed and removed ledgers that must be marked as pending again if it
+/// cannot be written.
 #[derive(Default)]
-struct Gathered {
+struct EncodedCheckpoint {
     base: Option<Bytes>,
     change: Option<Bytes>,
     logs: Vec<LogRow>,
@@ -40,33 +43,33 @@ struct Gathered {
     gone: Vec<LedgerId>,
 }
 
-/// How a checkpoint went.
+/// The outcome of writing a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Written {
-    /// Directories whose copy is up to date. 0: none could be written, for want of space.
+pub(super) struct CheckpointOutcome {
+    /// Number of directories whose copy was updated. 0 means that every directory was out of space.
     pub(super) copies: usize,
-    /// Bytes written into all of them together.
+    /// Total number of bytes written to all copies.
     pub(super) bytes: u64,
 }
 
 impl Checkpointer {
-    /// `last`: what the start found, if anything.
+    /// Creates a checkpointer. `last` is the checkpoint found at startup, if any.
     pub(super) fn new(last: Option<&Checkpoint>, copies: Copies) -> Self {
         let mut logs = last.map_or(Vec::new(), |last| last.logs.clone());
         logs.sort_unstable();
         Checkpointer { number: last.map_or(0, |last| last.number), logs, copies }
     }
 
-    /// Brings every copy up to date with the logs and ledgers of this moment. When none can be written for want of
-    /// space, nothing that the checkpoint before names may be removed. A ledger directory that fails is given up as
-    /// long as there is another one. Blocks.
+    /// Writes the current entry logs and ledger states to every checkpoint copy. If no copy can be written
+    /// for lack of space, the caller must not remove any file that the previous checkpoint refers to. A
+    /// failing ledger directory is taken out of use if there is another one. Blocks on disk I/O.
     pub(super) fn write(
         &mut self,
         disk: &Disk,
         dirs: &Dirs,
-        covered: Covered,
+        covered: JournalCoverage,
         with: WithState<'_>,
-    ) -> Result<Written, FatalError> {
+    ) -> Result<CheckpointOutcome, FatalError> {
         let number = self.number + 1;
         let mut targets = vec![(None, disk.journal_dir.as_path())];
         targets.extend(dirs.usable().into_iter().map(|dir| (Some(dir), dirs.path(dir))));
@@ -80,12 +83,12 @@ impl Checkpointer {
         let needs: Vec<bool> =
             targets.iter().map(|(_, path)| self.copies.of(path).needs_base(&disk.storage, number)).collect();
         let (bases, changes) = (needs.contains(&true), needs.contains(&false));
-        let gathered = self.gather(disk, covered, number, (bases, changes), with);
-        let mut recorded = Written::default();
+        let encoded = self.encode(disk, covered, number, (bases, changes), with);
+        let mut recorded = CheckpointOutcome::default();
         let mut retry_with_change = !bases;
         for ((dir, path), needs_base) in targets.into_iter().zip(needs) {
-            let bytes = if needs_base { &gathered.base } else { &gathered.change };
-            let bytes = bytes.as_ref().expect("what is needed was gathered");
+            let bytes = if needs_base { &encoded.base } else { &encoded.change };
+            let bytes = bytes.as_ref().expect("the base or change that this copy needs was encoded above");
             let copy = self.copies.of(path);
             let written = match needs_base {
                 true => copy.replace(&disk.storage, number, bytes),
@@ -96,59 +99,61 @@ impl Checkpointer {
                     recorded.copies += 1;
                     recorded.bytes += bytes.len() as u64;
                 }
-                (Err(Failed { error, untouched }), dir) if is_full(&error) => {
+                (Err(UpdateError { error, untouched }), dir) if is_full(&error) => {
                     retry_with_change &= untouched;
                     dir.into_iter().for_each(|dir| dirs.set_full(dir));
                 }
-                (Err(Failed { error, .. }), Some(dir)) if dirs.counts().1 > 1 => {
+                (Err(UpdateError { error, .. }), Some(dir)) if dirs.counts().1 > 1 => {
                     retry_with_change = false;
-                    tracing::error!(dir = %path.display(), %error, "a ledger directory fails; going on without it");
-                    dirs.lose(dir);
+                    tracing::error!(dir = %path.display(), %error, "could not write the checkpoint to a ledger directory; continuing without that \
+                         directory");
+                    dirs.mark_lost(dir);
                 }
-                (Err(Failed { error, .. }), _) => return Err(FatalError::checkpoint(error)),
+                (Err(UpdateError { error, .. }), _) => return Err(FatalError::checkpoint(error)),
             }
         }
         if recorded.copies > 0 {
-            (self.number, self.logs) = (number, gathered.logs);
+            (self.number, self.logs) = (number, encoded.logs);
             return Ok(recorded);
         }
         with(&mut |state| {
-            gathered.changed.iter().for_each(|ledger| state.ledgers.mark_changed(*ledger));
-            state.ledgers.put_back_gone(gathered.gone.clone());
+            encoded.changed.iter().for_each(|ledger| state.ledgers.mark_changed(*ledger));
+            state.ledgers.put_back_gone(encoded.gone.clone());
         });
         if !retry_with_change {
-            // A file with this number may exist now: no other may have it.
+            // A checkpoint with this number may exist on disk, so the next checkpoint must not reuse the
+            // number.
             self.number = number;
         }
         Ok(recorded)
     }
 
-    fn gather(
+    fn encode(
         &self,
         disk: &Disk,
-        covered: Covered,
+        covered: JournalCoverage,
         number: u64,
         (bases, changes): (bool, bool),
         with: WithState<'_>,
-    ) -> Gathered {
-        let mut gathered = Gathered::default();
+    ) -> EncodedCheckpoint {
+        let mut encoded = EncodedCheckpoint::default();
         let (mut base, mut change) = (None, None);
         with(&mut |state| {
-            let Covered { sequence, floor } = covered;
+            let JournalCoverage { sequence, floor } = covered;
             let (next_log, incomplete) = (state.next_log, state.incomplete);
             let head = Head { number, sequence, floor, next_log, incomplete };
             base = bases.then(|| Encoder::base(disk.instance, head));
             change = changes.then(|| Encoder::change(head));
-            gathered.logs = state.log_rows();
-            gathered.gone = state.ledgers.take_gone();
+            encoded.logs = state.log_rows();
+            encoded.gone = state.ledgers.take_gone();
         });
         if let Some(base) = &mut base {
-            gathered.logs.iter().for_each(|row| base.log(row));
+            encoded.logs.iter().for_each(|row| base.log(row));
         }
         if let Some(change) = &mut change {
-            differences(&self.logs, &gathered.logs).for_each(|row| change.log_gone(row));
-            differences(&gathered.logs, &self.logs).for_each(|row| change.log(row));
-            gathered.gone.iter().for_each(|ledger| change.ledger_gone(*ledger));
+            differences(&self.logs, &encoded.logs).for_each(|row| change.log_gone(row));
+            differences(&encoded.logs, &self.logs).for_each(|row| change.log(row));
+            encoded.gone.iter().for_each(|ledger| change.ledger_gone(*ledger));
         }
         let mut from = Some(0);
         while let Some(place) = from {
@@ -157,17 +162,17 @@ impl Checkpointer {
                     base.iter_mut().for_each(|base| base.ledger(&row));
                     if changed {
                         change.iter_mut().for_each(|change| change.ledger(&row));
-                        gathered.changed.push(row.ledger);
+                        encoded.changed.push(row.ledger);
                     }
                 });
             });
         }
-        (gathered.base, gathered.change) = (base.map(Encoder::finish), change.map(Encoder::finish));
-        gathered
+        (encoded.base, encoded.change) = (base.map(Encoder::finish), change.map(Encoder::finish));
+        encoded
     }
 }
 
-/// Rows of `these` that `those` do not have. Both are sorted.
+/// Returns the rows in `these` that are not in `those`. Both slices must be sorted.
 fn differences<'a>(these: &'a [LogRow], those: &'a [LogRow]) -> impl Iterator<Item = &'a LogRow> {
     these.iter().filter(|row| those.binary_search(row).is_err())
 }

@@ -1,4 +1,5 @@
-//! Random histories cut by power failures: all that was acknowledged must be there afterwards, unchanged.
+//! Runs random workloads that are interrupted by power failures, and checks that all acknowledged data
+//! survives unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
@@ -14,7 +15,7 @@ use crate::testing::{KEY, add, body, instance};
 
 const LEDGERS: u64 = 4;
 
-/// What one life of the bookie has acknowledged, and what the lives before it have.
+/// The entries and fences acknowledged so far, across all restarts of the bookie.
 #[derive(Default)]
 struct Acknowledged {
     entries: BTreeMap<(u64, u64), Bytes>,
@@ -59,7 +60,7 @@ impl History {
             Box::new(move |tokens: &mut Vec<_>| tokens.drain(..).for_each(|token| _ = send.send(token)));
         (
             Engine::open(disk, limits, crate::testing::metrics(), complete)
-                .expect("a crashed bookie always starts"),
+                .expect("the engine starts after any crash"),
             done,
         )
     }
@@ -73,7 +74,7 @@ impl History {
         }
     }
 
-    /// One batch of requests.
+    /// Applies one batch of random requests.
     fn turn(&mut self, engine: &Engine<Vec<Fact>>) {
         let adds = self.below(6);
         let room = loop {
@@ -100,7 +101,7 @@ impl History {
                 ..add(ledger, entry)
             }) {
                 Ok(()) => facts.push(Fact::Entry(ledger, entry, bytes)),
-                Err(refused) => assert_eq!(refused, Refused::Fenced),
+                Err(refused) => assert_eq!(refused, WriteRejected::Fenced),
             }
         }
         if self.below(40) == 0 {
@@ -115,23 +116,23 @@ impl History {
         for ((ledger, entry), expected) in &self.known.entries {
             let lookup = engine.turn().lookup(LedgerId(*ledger), Some(EntryId(*entry)));
             let found = match lookup {
-                Lookup::Here(body) => body,
+                Lookup::Cached(body) => body,
                 Lookup::OnDisk(place) => place.read(1, 0).unwrap().remove(0),
-                _ => panic!("acknowledged {ledger}:{entry} is gone"),
+                _ => panic!("acknowledged entry {ledger}:{entry} was lost"),
             };
             assert_eq!(found, expected, "{ledger}:{entry}");
         }
         for ledger in &self.known.fenced {
             assert_eq!(
                 engine.turn().add(add(*ledger, 1 << 40)),
-                Err(Refused::Fenced),
-                "fence of {ledger} is gone"
+                Err(WriteRejected::Fenced),
+                "the fence of ledger {ledger} was lost"
             );
         }
     }
 
-    /// One life of the bookie, to its sudden or orderly end.
-    fn live(&mut self) {
+    /// Runs the bookie once, from startup until it crashes or shuts down cleanly.
+    fn run_until_stopped(&mut self) {
         let (engine, done) = self.open();
         self.check(&engine);
         for _ in 0..self.below(60) {
@@ -145,7 +146,8 @@ impl History {
             engine.close().unwrap();
         }
         let unsynced = if end == 1 { Unsynced::Kept } else { Unsynced::Lost };
-        // What completes while the power goes off may or may not have been heard: only what was counts.
+        // A request that completes during the power failure may never reach its client, so only the
+        // completions received before it count as acknowledged.
         while let Ok(facts) = done.try_recv() {
             self.acknowledge(facts);
         }
@@ -166,7 +168,7 @@ fn no_history_of_power_failures_loses_an_acknowledged_entry_or_fence() {
         let mut history =
             History { device, random, storage, known: Acknowledged::default(), next_entry: BTreeMap::new() };
         for _ in 0..8 {
-            history.live();
+            history.run_until_stopped();
         }
         history.check(&history.open().0);
     }

@@ -1,5 +1,5 @@
-//! What a start makes of files that are cut or rotten: everything that can be read is served, and nothing else is called
-//! absent.
+//! Tests startup with truncated or corrupt files. Every readable entry must be served, and no other entry may
+//! be reported as absent.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ use crate::testing::{add, body, instance};
 const JOURNAL: &str = "/journal";
 const LEDGERS: &str = "/ledgers";
 
-/// `tests/run full` tries every case. Any other run tries one in seven, which still meets every offset within a word.
+/// Returns the step between tested byte offsets. `tests/run full` tests every offset. Other runs test every
+/// seventh offset, which still covers every position within a word.
 fn stride() -> usize {
     if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 1 } else { 7 }
 }
@@ -45,37 +46,38 @@ fn open(storage: &MemoryStorage) -> (Arc<Engine<u64>>, mpsc::Receiver<u64>) {
     let complete =
         Box::new(move |tokens: &mut Vec<u64>| tokens.drain(..).for_each(|token| _ = send.send(token)));
     let engine = Engine::open(disk, limits(), crate::testing::metrics(), complete);
-    (engine.expect("a damaged bookie starts all the same"), done)
+    (engine.expect("the engine starts even with damaged files"), done)
 }
 
-/// What a bookie says about an entry.
+/// The result of reading an entry from the engine.
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
+enum ReadOutcome {
     Body(Bytes),
     Unreadable,
     Absent,
 }
 
-fn ask(engine: &Engine<u64>, ledger: u64, entry: u64) -> Said {
+fn read_entry(engine: &Engine<u64>, ledger: u64, entry: u64) -> ReadOutcome {
     match engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-        Lookup::Here(body) => Said::Body(body),
+        Lookup::Cached(body) => ReadOutcome::Body(body),
         Lookup::OnDisk(place) => match place.read(1, 0) {
-            Ok(mut bodies) => Said::Body(bodies.remove(0)),
-            Err(Unreadable::Damaged { .. } | Unreadable::Io(_)) => Said::Unreadable,
+            Ok(mut bodies) => ReadOutcome::Body(bodies.remove(0)),
+            Err(Unreadable::Damaged { .. } | Unreadable::Io(_)) => ReadOutcome::Unreadable,
         },
-        Lookup::Unknown => Said::Unreadable,
-        Lookup::NoEntry | Lookup::NoLedger => Said::Absent,
+        Lookup::Unknown => ReadOutcome::Unreadable,
+        Lookup::NoEntry | Lookup::NoLedger => ReadOutcome::Absent,
     }
 }
 
-/// A store with entries in logs and in the journal.
+/// A bookie's files, with some entries in entry logs and some only in the journal.
 struct Store {
     storage: MemoryStorage,
     entries: BTreeMap<(u64, u64), Bytes>,
 }
 
 impl Store {
-    /// `flushed` and `journalled` entries over three ledgers, each journalled one in a batch of its own.
+    /// Creates a store with `flushed` entries in entry logs and `journalled` entries only in the journal,
+    /// spread over three ledgers. Each journalled entry is written in its own batch.
     fn new(flushed: u64, journalled: u64, payload: usize) -> Self {
         let storage = MemoryStorage::new();
         for dir in [JOURNAL, LEDGERS] {
@@ -106,7 +108,7 @@ impl Store {
         Path::new(dir).join(names.iter().rfind(|name| which(name)).unwrap())
     }
 
-    /// Every file but those that say whose the directory is.
+    /// Returns the paths of all files except the identity files.
     fn files(&self) -> Vec<PathBuf> {
         let list = |dir: &str| {
             let names = self.storage.list(Path::new(dir)).unwrap();
@@ -115,28 +117,30 @@ impl Store {
         [list(JOURNAL), list(LEDGERS)].concat()
     }
 
-    /// A copy with one file's bytes replaced.
+    /// Returns a copy of the storage in which the file at `path` contains `bytes`.
     fn with(&self, path: &Path, bytes: &[u8]) -> MemoryStorage {
         let copy = self.storage.crash(Unsynced::Kept);
         copy.overwrite(path, bytes).unwrap();
         copy
     }
 
-    /// Asks for everything; returns how many entries could not be served. Nothing wrong is ever said.
+    /// Reads every entry and returns the number that were unreadable. Panics if an entry has the wrong
+    /// content or is reported as absent.
     fn unserved(&self, engine: &Engine<u64>, context: &dyn Fn() -> String) -> usize {
         let mut unserved = 0;
         for ((ledger, entry), expected) in &self.entries {
-            match ask(engine, *ledger, *entry) {
-                Said::Body(found) => assert_eq!(found, expected, "{}: {ledger}:{entry}", context()),
-                Said::Unreadable => unserved += 1,
-                Said::Absent => panic!("{}: {ledger}:{entry} is called absent", context()),
+            match read_entry(engine, *ledger, *entry) {
+                ReadOutcome::Body(found) => assert_eq!(found, expected, "{}: {ledger}:{entry}", context()),
+                ReadOutcome::Unreadable => unserved += 1,
+                ReadOutcome::Absent => panic!("{}: {ledger}:{entry} is reported as absent", context()),
             }
         }
         unserved
     }
 }
 
-/// The ends of the records in a journal segment, and the ids of those that are entries.
+/// Returns the end offset of each record in a journal segment, with the ledger id and entry id if the record
+/// is an entry.
 fn records(segment: &[u8]) -> Vec<(usize, Option<(u64, u64)>)> {
     let mut at = crate::journal::segment::HEADER_BYTES;
     let mut records = Vec::new();
@@ -154,8 +158,8 @@ fn records(segment: &[u8]) -> Vec<(usize, Option<(u64, u64)>)> {
     records
 }
 
-/// Every cut of the last 64 KiB of a journal is a crash at that byte: the bookie starts, and has every entry whose
-/// record had been written whole.
+/// Truncates the journal at every offset in its last 64 KiB, which simulates a crash at that byte. The bookie
+/// must start and serve every entry whose record was completely written.
 #[test]
 fn a_journal_cut_at_any_byte_starts_with_everything_before_the_cut() {
     let store = Store::new(0, 900, 30);
@@ -172,15 +176,17 @@ fn a_journal_cut_at_any_byte_starts_with_everything_before_the_cut() {
                     let copy = store.with(path, &whole[..cut]);
                     let (engine, _) = open(&copy);
                     assert!(!engine.mode().borrow().is_read_only(), "cut at {cut}");
-                    // Those around the cut at each byte, all of them now and then.
+                    // Check the entries near the cut for every offset, and all entries for every 512th
+                    // offset.
                     let last = records.partition_point(|(end, _)| *end <= cut);
                     let from = if cut % 512 == 0 { 0 } else { last.saturating_sub(3) };
                     for (at, (_, ids)) in records.iter().enumerate().skip(from).take(last - from + 1) {
                         let Some((ledger, entry)) = ids else { continue };
-                        let said = ask(&engine, *ledger, *entry);
+                        let outcome = read_entry(&engine, *ledger, *entry);
                         let expected = &store.entries[&(*ledger, *entry)];
-                        let there = if at < last { Said::Body(expected.clone()) } else { Said::Absent };
-                        assert_eq!(said, there, "cut at {cut}: {ledger}:{entry}");
+                        let there =
+                            if at < last { ReadOutcome::Body(expected.clone()) } else { ReadOutcome::Absent };
+                        assert_eq!(outcome, there, "cut at {cut}: {ledger}:{entry}");
                     }
                     engine.abandon();
                 }
@@ -189,8 +195,8 @@ fn a_journal_cut_at_any_byte_starts_with_everything_before_the_cut() {
     });
 }
 
-/// Checkpoints and entry logs are synced before anything counts on them, so a cut there is rot: noticed, and never an
-/// absence.
+/// Checkpoints and entry logs are synced before anything depends on them, so a truncated file means
+/// corruption. The bookie must detect it and must not report an entry as absent.
 #[test]
 fn a_checkpoint_or_log_cut_at_any_byte_is_noticed() {
     let store = Store::new(24, 6, 0);
@@ -200,7 +206,7 @@ fn a_checkpoint_or_log_cut_at_any_byte_is_noticed() {
         }
         let whole = store.storage.read(&path).unwrap();
         for cut in 0..whole.len() {
-            // A checkpoint is mostly zeros up to its next block.
+            // Most of a checkpoint file is zero padding, so only some offsets in the padding are tested.
             if cut % 64 != 0 && whole[cut.saturating_sub(64)..cut].iter().all(|byte| *byte == 0) {
                 continue;
             }
@@ -212,7 +218,7 @@ fn a_checkpoint_or_log_cut_at_any_byte_is_noticed() {
     }
 }
 
-/// One flipped bit, anywhere: at most one entry cannot be served any more.
+/// A single flipped bit in any file must make at most the entries next to it unreadable.
 #[test]
 fn a_flipped_bit_costs_at_most_the_entry_it_hits() {
     let store = Store::new(24, 12, 40);
@@ -232,7 +238,8 @@ fn a_flipped_bit_costs_at_most_the_entry_it_hits() {
                     let (engine, _) = open(&store.with(&files[file], &bytes));
                     let context = || format!("{} byte {at} bit {bit}", files[file].display());
                     let unserved = store.unserved(&engine, &context);
-                    // A slot tells where one entry ends and the next one begins.
+                    // One slot marks both the end of an entry and the start of the next, so a damaged slot
+                    // can affect two entries.
                     assert!(unserved <= 2, "{}: {unserved} entries", context());
                     engine.abandon();
                 }
@@ -242,7 +249,7 @@ fn a_flipped_bit_costs_at_most_the_entry_it_hits() {
 }
 
 #[test]
-fn of_a_thousand_truncations_none_makes_an_entry_wrong_or_absent() {
+fn random_truncations_never_make_an_entry_wrong_or_absent() {
     let store = Store::new(24, 12, 40);
     let files = store.files();
     let whole: Vec<Vec<u8>> = files.iter().map(|path| store.storage.read(path).unwrap()).collect();
@@ -250,7 +257,7 @@ fn of_a_thousand_truncations_none_makes_an_entry_wrong_or_absent() {
     let random: &dyn Random = &SeededRandom::new(9);
     for _ in 0..1000 {
         let file = random.below(files.len() as u64) as usize;
-        // A cut journal is a shorter journal: that test is above.
+        // A truncated journal looks like a shorter journal, which a separate test covers.
         if files[file].file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal-")) {
             continue;
         }
@@ -261,8 +268,8 @@ fn of_a_thousand_truncations_none_makes_an_entry_wrong_or_absent() {
     }
 }
 
-/// The bytes of each file that mean something: of a segment those up to the record before the last one, because rot in
-/// the batch written last cannot be told from a crash while it was written.
+/// Returns the number of bytes in each file in which corruption must be detected. The last batch of a journal
+/// segment is excluded, because corruption there cannot be distinguished from a torn write.
 fn used_bytes(files: &[PathBuf], whole: &[Vec<u8>]) -> Vec<usize> {
     let used = |(path, bytes): (&PathBuf, &Vec<u8>)| {
         let name = path.file_name().unwrap().to_string_lossy();

@@ -1,4 +1,4 @@
-//! The bookie's files: where they are, and how the engine opens, writes and removes them.
+//! Locates, opens, writes and removes the engine's entry logs and checkpoint files.
 
 use std::io;
 use std::iter;
@@ -13,17 +13,18 @@ use crate::checkpoint::{self, Checkpoint, Copies, LogRow};
 use crate::entry_log::{self, Log, OpenError, Run, format};
 use crate::identity::InstanceId;
 
-/// The directories of a bookie, and its identity.
+/// The data directories of a bookie, with its storage backend and instance id.
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) journal_dir: PathBuf,
-    /// At least one. Each has a copy of the checkpoint, and so has the journal's.
+    /// The ledger directories, of which there is at least one. Each holds a copy of the checkpoint, as does
+    /// the journal directory.
     pub(crate) ledger_dirs: Vec<PathBuf>,
     pub(crate) instance: InstanceId,
 }
 
-/// An entry log that is in use.
+/// An open entry log and the index of its ledger directory.
 #[derive(Clone)]
 pub(super) struct OpenLog {
     pub(super) log: Arc<Log>,
@@ -41,7 +42,7 @@ impl Disk {
         Copies::open(&self.storage, self.dirs())
     }
 
-    /// All of them, the journal's first.
+    /// Returns all data directories, starting with the journal directory.
     pub(super) fn dirs(&self) -> impl Iterator<Item = &Path> + Clone {
         iter::once(&self.journal_dir).chain(&self.ledger_dirs).map(PathBuf::as_path)
     }
@@ -50,35 +51,40 @@ impl Disk {
         Some(self.ledger_dirs.get(row.dir as usize)?.join(format::file_name(row.log)))
     }
 
-    /// Opens a log that the checkpoint names.
+    /// Opens an entry log that the checkpoint lists.
     pub(super) fn open_log(&self, row: &LogRow) -> Result<(OpenLog, Vec<Run>), OpenError> {
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "its directory is not configured");
+        let missing = || {
+            io::Error::new(
+                io::ErrorKind::NotFound,
+                "the ledger directory of this entry log is not configured",
+            )
+        };
         let path = self.log_path(row).ok_or_else(missing)?;
         let (log, runs) = Log::open(&self.storage, &path, row.log, self.instance)?;
         Ok((OpenLog { log: Arc::new(log), dir: row.dir }, runs))
     }
 
-    /// Opens a log whose index is damaged; see [`Log::rebuild`].
+    /// Opens an entry log whose index is damaged by rebuilding the index; see [`Log::rebuild`].
     pub(super) fn rebuild_log(&self, row: &LogRow) -> Result<(OpenLog, Vec<Run>, bool), OpenError> {
         let path = self.log_path(row).ok_or(io::ErrorKind::NotFound).map_err(io::Error::from)?;
         let (log, runs, complete) = Log::rebuild(&self.storage, &path, row.log, self.instance)?;
         Ok((OpenLog { log: Arc::new(log), dir: row.dir }, runs, complete))
     }
 
-    /// Removes what there is of a log that no checkpoint has come to name.
+    /// Removes the files, temporary or sealed, of an entry log that was never added to a checkpoint.
     pub(super) fn discard_log(&self, log: u64, dir: usize) {
         for name in [format::temporary_name(log), format::file_name(log)] {
             match self.storage.remove(&self.ledger_dirs[dir].join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(log, %error, "cannot remove an unfinished entry log; the next start does");
+                    tracing::warn!(log, %error, "could not remove an unfinished entry log; it is removed at the next start");
                 }
                 _ => {}
             }
         }
     }
 
-    /// Writes log number `log` from sorted entries into ledger directory `dir`, and opens it. A failed attempt leaves
-    /// nothing that takes space.
+    /// Writes sorted `entries` to a new entry log with id `log` in ledger directory `dir`, and opens the log.
+    /// If the write fails, the temporary file is removed.
     pub(super) fn write_log(
         &self,
         dir: usize,
@@ -98,13 +104,13 @@ impl Disk {
             writer.seal(&self.storage, path)
         });
         if written.is_err() {
-            // The next start removes what cannot be removed now.
+            // If this removal fails, the next start removes the file.
             let _ = self.storage.remove(&path.join(format::temporary_name(log)));
         }
         self.open_log(&LogRow { log, dir: dir as u32, bytes: written? })
     }
 
-    /// Unlinks a log that no durable checkpoint names any more.
+    /// Deletes an entry log. The durable checkpoint must not list the log.
     pub(super) fn remove_log(&self, row: &LogRow) -> io::Result<()> {
         match self.log_path(row) {
             Some(path) => self.storage.remove(&path),
@@ -112,7 +118,7 @@ impl Disk {
         }
     }
 
-    /// Every sealed log in the directories that can be listed, ascending by id.
+    /// Returns all sealed entry logs in the directories that can be listed, sorted by id.
     pub(super) fn sealed_logs(&self) -> io::Result<Vec<LogRow>> {
         let mut rows = Vec::new();
         for (dir, path) in self.listable() {
@@ -125,18 +131,18 @@ impl Disk {
         Ok(rows)
     }
 
-    /// Unlinks logs that were never finished: the journal has their entries.
+    /// Deletes entry logs that were never sealed. Their entries are still in the journal.
     pub(super) fn remove_temporaries(&self) {
         for (_, path) in self.listable() {
             let names = self.storage.list(path).unwrap_or_default();
             for name in names.iter().filter(|name| format::is_temporary_name(name)) {
-                // A file that cannot be removed only takes space.
+                // The error is ignored, because a leftover file only wastes space.
                 let _ = self.storage.remove(&path.join(name));
             }
         }
     }
 
-    /// The ledger directories that can be listed.
+    /// Returns the index and path of each ledger directory that can be listed.
     fn listable(&self) -> impl Iterator<Item = (usize, &Path)> {
         let dirs = self.ledger_dirs.iter().map(PathBuf::as_path).enumerate();
         dirs.filter(|(_, path)| self.storage.list(path).is_ok())

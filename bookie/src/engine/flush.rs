@@ -1,5 +1,6 @@
-//! The flush thread: writes the write cache's active generation as an entry log, brings the checkpoint up to date, and
-//! lets the journal free its segments. In this order, each step durable before the next.
+//! Runs the flush thread. A flush writes the write cache's active generation to an entry log, updates the
+//! checkpoint, and then frees the journal segments that the checkpoint covers. Each step is durable before
+//! the next step starts.
 
 use tokio::sync::watch;
 
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::checkpointer::{Checkpointer, Covered, Written};
+use super::checkpointer::{CheckpointOutcome, Checkpointer, JournalCoverage};
 use super::disk::OpenLog;
 use super::flush_pace::FlushPace;
 use super::{Engine, Limits, State};
@@ -16,50 +17,56 @@ use crate::cache::Generation;
 use crate::entry_log::{self, Run};
 use crate::error::FatalError;
 
-/// Wakes the flush thread.
+/// The state used to wake, pace and serialise flushes.
 pub(super) struct FlushSignal {
     state: Mutex<Signal>,
     changed: Condvar,
-    /// Held for the whole of a flush, and to move or drop logs: one at a time.
-    progress: Mutex<Progress>,
-    /// Threads that wait to hold it.
-    wanted: AtomicUsize,
-    /// A generation waits for disk space.
+    /// The flush lock, held during a whole flush and while entry logs are replaced or removed, so that these
+    /// operations never overlap.
+    progress: Mutex<FlushProgress>,
+    /// Number of threads waiting for the `progress` lock.
+    lock_waiters: AtomicUsize,
+    /// Whether a generation could not be flushed and is waiting for disk space.
     stuck: AtomicBool,
-    /// Whether the flush thread is at work.
+    /// Whether the flush thread is currently running a flush.
     running: watch::Sender<bool>,
 }
 
-/// How far flushes and checkpoints have come.
-pub(super) struct Progress {
-    covered: Covered,
+/// The progress of flushes and checkpoints, protected by the flush lock.
+pub(super) struct FlushProgress {
+    covered: JournalCoverage,
     checkpointer: Checkpointer,
-    /// A generation taken from the cache that no log holds yet.
-    pending: Option<Taken>,
+    /// A generation that was taken from the write cache but could not yet be written to an entry log.
+    pending: Option<FlushJob>,
 }
 
-/// How a generation is written to its log.
+/// The speed at which a generation is written to its entry log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Haste {
-    /// See [`super::flush_pace`].
+enum FlushSpeed {
+    /// Writes are spread over time; see [`super::flush_pace`].
     Paced,
-    /// A caller waits for it.
-    AtOnce,
+    /// Writes run at full speed because a caller is waiting for the flush.
+    Unthrottled,
 }
 
-/// A generation to flush.
-pub(super) struct Taken {
+/// A generation that has been taken from the write cache to be flushed.
+pub(super) struct FlushJob {
     pub(super) generation: Arc<Generation>,
-    /// The last journal sequence that it contains.
+    /// The sequence number of the last journal record that the generation covers.
     pub(super) sequence: u64,
-    /// The log it goes to.
+    /// The id of the entry log to write.
     pub(super) log: u64,
 }
 
-impl Progress {
-    /// What the start found and wrote. `pending` is what it had no space for.
-    pub(super) fn new(covered: Covered, checkpointer: Checkpointer, pending: Option<Taken>) -> Self {
-        Progress { covered, checkpointer, pending }
+impl FlushProgress {
+    /// Creates the progress state after startup. `pending` is a replayed generation that could not be flushed
+    /// for lack of space.
+    pub(super) fn new(
+        covered: JournalCoverage,
+        checkpointer: Checkpointer,
+        pending: Option<FlushJob>,
+    ) -> Self {
+        FlushProgress { covered, checkpointer, pending }
     }
 }
 
@@ -70,55 +77,57 @@ struct Signal {
 }
 
 impl FlushSignal {
-    pub(super) fn new(progress: Progress) -> Self {
+    pub(super) fn new(progress: FlushProgress) -> Self {
         FlushSignal {
             state: Mutex::default(),
             changed: Condvar::new(),
-            wanted: AtomicUsize::new(0),
+            lock_waiters: AtomicUsize::new(0),
             running: watch::Sender::new(false),
             stuck: AtomicBool::new(progress.pending.is_some()),
             progress: Mutex::new(progress),
         }
     }
 
-    /// Whether a flush waits for disk space.
+    /// Returns whether a flush is waiting for disk space.
     pub(super) fn is_stuck(&self) -> bool {
         self.stuck.load(Ordering::Relaxed)
     }
 
-    /// Waits for the running flush without hurrying it. Cancel-safe.
+    /// Waits for the running flush, if any, to finish, without speeding it up. Cancel-safe.
     pub(super) async fn ended(&self) {
         let mut running = self.running.subscribe();
         if *running.borrow_and_update() {
-            // It cannot fail: the sender is borrowed.
+            // This cannot fail, because `self` keeps the sender alive.
             let _ = running.changed().await;
         }
     }
 
-    /// Waits for the running flush, which then goes on without pauses, and keeps the next one from beginning.
-    pub(super) fn hold(&self) -> MutexGuard<'_, Progress> {
-        self.wanted.fetch_add(1, Ordering::Relaxed);
+    /// Acquires the flush lock, which prevents further flushes while it is held. A running flush stops
+    /// pausing and finishes at full speed.
+    pub(super) fn hold(&self) -> MutexGuard<'_, FlushProgress> {
+        self.lock_waiters.fetch_add(1, Ordering::Relaxed);
         {
-            let _signal = self.state.lock().expect("nothing panics while holding the flush signal");
+            let _signal = self.state.lock().expect("the flush signal lock is not poisoned");
             self.changed.notify_one();
         }
-        let progress = self.progress.lock().expect("nothing panics while flushing");
-        self.wanted.fetch_sub(1, Ordering::Relaxed);
+        let progress = self.progress.lock().expect("the flush lock is not poisoned");
+        self.lock_waiters.fetch_sub(1, Ordering::Relaxed);
         progress
     }
 
-    /// Blocks for `pause`; false as soon as a thread waits for the flush to end.
+    /// Sleeps for `pause` and returns true. Returns false early if another flush is requested, the engine is
+    /// stopping, or a thread is waiting for the flush lock.
     pub(super) fn linger(&self, pause: Duration) -> bool {
-        let state = self.state.lock().expect("nothing panics while holding the flush signal");
+        let state = self.state.lock().expect("the flush signal lock is not poisoned");
         let idle = |state: &mut Signal| {
-            !state.requested && !state.stopping && self.wanted.load(Ordering::Relaxed) == 0
+            !state.requested && !state.stopping && self.lock_waiters.load(Ordering::Relaxed) == 0
         };
         self.changed.wait_timeout_while(state, pause, idle).is_ok_and(|(_, waited)| waited.timed_out())
     }
 
-    /// Has a flush begin, after the one that runs.
+    /// Requests a flush. If a flush is already running, the new flush starts after it.
     pub(super) fn request(&self) {
-        let mut state = self.state.lock().expect("nothing panics while holding the flush signal");
+        let mut state = self.state.lock().expect("the flush signal lock is not poisoned");
         if !state.requested {
             state.requested = true;
             self.changed.notify_one();
@@ -126,13 +135,13 @@ impl FlushSignal {
     }
 
     pub(super) fn stop(&self) {
-        self.state.lock().expect("nothing panics while holding the flush signal").stopping = true;
+        self.state.lock().expect("the flush signal lock is not poisoned").stopping = true;
         self.changed.notify_one();
     }
 
-    /// Blocks until a flush is requested; false when stopped.
+    /// Blocks until a flush is requested and returns true, or returns false if the flush thread must stop.
     fn wait(&self) -> bool {
-        let mut state = self.state.lock().expect("nothing panics while holding the flush signal");
+        let mut state = self.state.lock().expect("the flush signal lock is not poisoned");
         loop {
             if state.stopping {
                 return false;
@@ -140,14 +149,14 @@ impl FlushSignal {
             if std::mem::take(&mut state.requested) {
                 return true;
             }
-            state = self.changed.wait(state).expect("nothing panics while holding the flush signal");
+            state = self.changed.wait(state).expect("the flush signal lock is not poisoned");
         }
     }
 }
 
 impl State {
-    /// Half of the cache is full (the other half takes entries during the flush), or the journal has grown long enough
-    /// to make a restart slow.
+    /// Returns whether a flush is due, either because half of the write cache is full (the other half
+    /// receives entries during the flush) or because the journal is long enough to make a restart slow.
     pub(super) fn flush_is_due(&self, limits: &Limits) -> bool {
         self.cache.active.bytes() >= limits.write_cache_bytes / 2
             || self.journal_bytes >= limits.journal_bytes
@@ -155,8 +164,8 @@ impl State {
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// Starts the thread; it ends with [`FlushSignal::stop`] or the first failure. A replay may have found enough for a
-    /// flush.
+    /// Starts the flush thread, which runs until [`FlushSignal::stop`] is called or a flush fails. Requests a
+    /// flush immediately if journal replay has already made one due.
     pub(super) fn start_flushing(self: &Arc<Self>) -> io::Result<()> {
         if self.lock().flush_is_due(&self.limits) {
             self.flush.request();
@@ -165,9 +174,9 @@ impl<T: Send + 'static> Engine<T> {
         std::thread::Builder::new().name("bookie-flush".into()).spawn(move || {
             while engine.flush.wait() {
                 engine.flush.running.send_replace(true);
-                let flushed = engine.flush(Haste::Paced);
+                let flushed = engine.flush(FlushSpeed::Paced);
                 engine.flush.running.send_replace(false);
-                // On a full disk the flush is requested again after the next look at the free space.
+                // A full disk is not an error here. A later free-space check requests the flush again.
                 if let Err(error) = flushed {
                     engine.fail(error);
                     return;
@@ -177,7 +186,7 @@ impl<T: Send + 'static> Engine<T> {
         Ok(())
     }
 
-    /// Reports a failure after which the bookie must not go on; the first one counts. Nothing is acknowledged any more.
+    /// Records a fatal error, after which no more requests are acknowledged. Only the first error is kept.
     pub(crate) fn fail(&self, error: FatalError) {
         self.journal.queue.fail();
         self.failed.send_if_modified(|failed| {
@@ -187,51 +196,54 @@ impl<T: Send + 'static> Engine<T> {
         });
     }
 
-    /// Flushes everything accepted so far and checkpoints, if there is anything new; false when the disks are full, and
-    /// the journal must keep it. Blocks.
+    /// Flushes all accepted entries and writes a checkpoint, if anything has changed. Returns false if the
+    /// disks are full, in which case the entries stay in the journal. Blocks on disk I/O.
     pub(crate) fn flush_now(&self) -> Result<bool, FatalError> {
-        self.flush(Haste::AtOnce)
+        self.flush(FlushSpeed::Unthrottled)
     }
 
-    fn flush(&self, haste: Haste) -> Result<bool, FatalError> {
-        // Also without anything new this waits for the flush that runs: after a stop the process ends.
+    fn flush(&self, speed: FlushSpeed) -> Result<bool, FatalError> {
+        // Wait for the running flush even if there is nothing new to flush, because the process may exit
+        // after this call.
         let mut progress = self.flush.hold();
-        // First the generation that waited for space, then what has come since.
-        let written = progress.pending.is_none() || self.flush_held(&mut progress, haste)?;
-        let news = {
+        // Flush the generation that was waiting for space first, and then the entries accepted since.
+        let written = progress.pending.is_none() || self.flush_held(&mut progress, speed)?;
+        let has_changes = {
             let state = self.lock();
             state.journal_bytes > 0 || !state.cache.active.is_empty()
         };
-        if written && news { self.flush_held(&mut progress, haste) } else { Ok(written) }
+        if written && has_changes { self.flush_held(&mut progress, speed) } else { Ok(written) }
     }
 
-    fn flush_held(&self, progress: &mut Progress, haste: Haste) -> Result<bool, FatalError> {
+    fn flush_held(&self, progress: &mut FlushProgress, speed: FlushSpeed) -> Result<bool, FatalError> {
         let begun = self.metrics.now();
-        let result = self.flush_generation(progress, haste);
+        let result = self.flush_generation(progress, speed);
         self.metrics.storage.flush.ended(self.metrics.now() - begun, &result);
         result
     }
 
-    /// Writes the pending generation, or else the active one, and checkpoints; false when the disks are full.
-    fn flush_generation(&self, progress: &mut Progress, haste: Haste) -> Result<bool, FatalError> {
+    /// Flushes the pending generation if there is one, or else the active generation, and writes a
+    /// checkpoint. Returns false if the disks are full.
+    fn flush_generation(&self, progress: &mut FlushProgress, speed: FlushSpeed) -> Result<bool, FatalError> {
         let taken = match progress.pending.take() {
-            // A compaction that began meanwhile does not know of these entries: their log must have the higher id.
-            Some(taken) => Taken { log: self.lock().take_log_id(), ..taken },
+            // Take a new log id. A compaction may have started since the failed attempt, and these entries
+            // must be in a log with a higher id to override its copies.
+            Some(taken) => FlushJob { log: self.lock().take_log_id(), ..taken },
             None => self.take_generation(),
         };
-        let Taken { generation, sequence, log } = taken;
+        let FlushJob { generation, sequence, log } = taken;
         if !generation.is_empty() {
             let begun = self.metrics.now();
             let (cache_bytes, bytes) = (self.limits.write_cache_bytes as u64, generation.bytes() as u64);
             let generation_bytes = (cache_bytes / 2).min(cache_bytes.saturating_sub(bytes)).max(1);
             let pace = FlushPace { begun, bytes, generation_bytes };
-            let written = self.write_log(log, &generation, &|written| match haste {
-                Haste::Paced => self.keep_pace(&pace, written),
-                Haste::AtOnce => entry_log::CHUNK_BYTES,
+            let written = self.write_log(log, &generation, &|written| match speed {
+                FlushSpeed::Paced => self.keep_pace(&pace, written),
+                FlushSpeed::Unthrottled => entry_log::CHUNK_BYTES,
             });
             self.metrics.storage.flush_log.ended(self.metrics.now() - begun, &written);
             let Some((open, runs)) = written? else {
-                progress.pending = Some(Taken { generation, sequence, log });
+                progress.pending = Some(FlushJob { generation, sequence, log });
                 self.flush.stuck.store(true, Ordering::Relaxed);
                 self.found_no_space();
                 return Ok(false);
@@ -240,19 +252,24 @@ impl<T: Send + 'static> Engine<T> {
             self.index_log(open, &runs);
         }
         drop(generation);
-        // Only now, so that a reader finds each entry in the cache or in the index at any moment.
+        // Release the generation only after the log is indexed, so that a reader always finds each entry in
+        // either the cache or the index.
         let released = self.lock().cache.release();
         drop(released);
         self.flush.stuck.store(false, Ordering::Relaxed);
         let durable = self.journal.queue.wait_durable(sequence).map_err(|_| FatalError::Stopped)?;
         if durable < sequence {
-            // The journal waits for space, which this flush may free. The next flush covers the rest.
+            // The journal is waiting for disk space, which this flush may free. Make sure that another flush
+            // runs to cover the remaining records.
             let mut state = self.lock();
             state.journal_bytes = state.journal_bytes.max(1);
         }
-        assert!(durable >= progress.covered.sequence, "a checkpoint covers at least what the last one did");
+        assert!(
+            durable >= progress.covered.sequence,
+            "a checkpoint must cover at least the journal records that the previous checkpoint covered"
+        );
         let floor = self.journal.files.floor(durable);
-        progress.covered = Covered { sequence: durable, floor };
+        progress.covered = JournalCoverage { sequence: durable, floor };
         let recorded = self.write_checkpoint(progress)?;
         if recorded {
             self.journal.files.free_below(floor).map_err(FatalError::journal)?;
@@ -260,10 +277,10 @@ impl<T: Send + 'static> Engine<T> {
         Ok(recorded)
     }
 
-    /// Blocks until the next piece of a log is due, and returns its size.
+    /// Sleeps until the next piece of the entry log should be written, and returns the size of that piece.
     pub(super) fn keep_pace(&self, pace: &FlushPace, written: u64) -> usize {
         if self.room.available_permits() == 0 {
-            // Nothing is added because adds wait for this flush.
+            // The write cache is full and adds are waiting for this flush, so write at full speed.
             return entry_log::CHUNK_BYTES;
         }
         let added = self.lock().cache.active.bytes() as u64;
@@ -271,22 +288,26 @@ impl<T: Send + 'static> Engine<T> {
         if self.flush.linger(pause) { piece } else { entry_log::CHUNK_BYTES }
     }
 
-    /// For how long a background writer gives way to the journal after a piece.
+    /// Returns how long a background writer should pause after each piece so that it does not delay journal
+    /// syncs.
     pub(super) fn journal_pause(&self) -> Duration {
         self.journal.queue.sync_time.pause(self.metrics.now())
     }
 
-    fn take_generation(&self) -> Taken {
+    fn take_generation(&self) -> FlushJob {
         let mut state = self.lock();
         state.journal_bytes = 0;
-        // Adds asked for this very flush until now. Left standing, that would end its pauses, and begin another one at once.
-        self.flush.state.lock().expect("nothing panics while holding the flush signal").requested = false;
-        // Everything in this generation, and every fact of the ledger table so far, has at most this sequence.
+        // Clear the request, because adds have been requesting this same flush. A leftover request would
+        // disable pacing and start another flush immediately.
+        self.flush.state.lock().expect("the flush signal lock is not poisoned").requested = false;
+        // Every entry in this generation, and every change to the ledger table so far, has a sequence number
+        // no higher than this.
         let sequence = self.journal.queue.last_assigned();
-        Taken { generation: state.cache.swap(), sequence, log: state.take_log_id() }
+        FlushJob { generation: state.cache.swap(), sequence, log: state.take_log_id() }
     }
 
-    /// Writes a log into some ledger directory; `None` when all are full. Blocks.
+    /// Writes a generation to an entry log in one of the ledger directories. Returns `None` if all of them
+    /// are full. Blocks on disk I/O.
     fn write_log(
         &self,
         log: u64,
@@ -295,7 +316,7 @@ impl<T: Send + 'static> Engine<T> {
     ) -> Result<Option<(OpenLog, Vec<Run>)>, FatalError> {
         let write = |dir| {
             let written = self.disk.write_log(dir, log, generation.sorted(), pace)?;
-            // What went into a directory that was replaced meanwhile is not found by a restart.
+            // If the directory was removed or replaced during the write, a restart would not find the log.
             match self.presence.lost_ledgers(dir) {
                 Some(problem) => {
                     Err(io::Error::new(io::ErrorKind::NotFound, format!("the directory {problem}")).into())
@@ -306,18 +327,23 @@ impl<T: Send + 'static> Engine<T> {
         self.dirs.in_some_dir(log, entry_log::OpenError::io, write).map_err(FatalError::entry_log)
     }
 
-    /// Brings the copies of the checkpoint up to date with the logs and ledgers of this moment; false when none could
-    /// be written for want of space: then nothing that the checkpoint before names may be removed. Ledger rows may be
-    /// newer than `covered` says: their facts only accumulate, and replaying a fact again changes nothing. (Replay may
-    /// bring a deleted ledger back, which garbage collection then finds again.) Blocks.
-    pub(super) fn write_checkpoint(&self, progress: &mut Progress) -> Result<bool, FatalError> {
+    /// Writes the current entry logs and ledger states to the checkpoint copies. Returns false if no copy
+    /// could be written for lack of space; the caller must then not remove any file that the previous
+    /// checkpoint refers to. Blocks on disk I/O.
+    ///
+    /// Ledger rows may be newer than `progress.covered`. This is safe because ledger state only accumulates,
+    /// so replaying a record again changes nothing. Replay may restore a deleted ledger, which garbage
+    /// collection then removes again.
+    pub(super) fn write_checkpoint(&self, progress: &mut FlushProgress) -> Result<bool, FatalError> {
         let is_durable = progress.covered.sequence <= self.journal.queue.durable();
-        assert!(is_durable, "a checkpoint covers only what the journal had made durable");
+        assert!(is_durable, "a checkpoint must cover only journal records that are durable");
         let begun = self.metrics.now();
         let with = &mut |act: &mut dyn FnMut(&mut State)| act(&mut self.lock());
         let mut recorded = progress.checkpointer.write(&self.disk, &self.dirs, progress.covered, with);
-        // Only a checkpoint makes space on a full disk: what it does not name can be removed.
-        while matches!(recorded, Ok(Written { copies: 0, .. })) && self.journal.files.give_up_spare() {
+        // On a full disk, files can be removed only after a new checkpoint is written. Delete spare journal
+        // segments one by one until the checkpoint fits.
+        while matches!(recorded, Ok(CheckpointOutcome { copies: 0, .. })) && self.journal.files.remove_spare()
+        {
             recorded = progress.checkpointer.write(&self.disk, &self.dirs, progress.covered, with);
         }
         self.metrics.storage.checkpoint.ended(self.metrics.now() - begun, &recorded);
@@ -338,12 +364,12 @@ mod tests {
     use crate::checkpoint::Copies;
 
     #[test]
-    fn whoever_waits_for_a_flush_ends_its_lingering() {
+    fn a_waiter_interrupts_the_pause_of_a_flush() {
         let memory = MemoryStorage::new();
         memory.create_dir_all("/d".as_ref()).unwrap();
         let storage: Arc<dyn Storage> = Arc::new(memory);
         let (copies, _) = Copies::open(&storage, std::iter::once("/d".as_ref())).unwrap();
-        let progress = Progress::new(Covered::default(), Checkpointer::new(None, copies), None);
+        let progress = FlushProgress::new(JournalCoverage::default(), Checkpointer::new(None, copies), None);
         let signal = FlushSignal::new(progress);
         let waiters: [&(dyn Fn() + Sync); 3] =
             [&|| signal.request(), &|| drop(signal.hold()), &|| signal.stop()];
@@ -351,7 +377,7 @@ mod tests {
             std::thread::scope(|threads| {
                 let flushing = signal.hold();
                 threads.spawn(waiter);
-                // Without a waiter this would last a day.
+                // This call would block for a day if the waiter did not interrupt it.
                 signal.linger(Duration::from_secs(24 * 3600));
                 drop(flushing);
             });

@@ -1,37 +1,40 @@
-//! Spreads the writing of a generation over the time in which the next one fills.
+//! Paces a flush by spreading its writes over the time that the next generation takes to fill.
 //!
-//! In one go it would hold up the journal's syncs; too slowly, and adds would wait for room. Within these bounds it gives way to
-//! the journal.
+//! Writing everything at once would delay journal syncs, and writing too slowly would make adds wait for
+//! write cache capacity. Between these bounds, the flush yields to the journal.
 
 use std::time::Duration;
 
 use crate::entry_log::CHUNK_BYTES;
 
-/// Written at a time at ordinary rates: a sync waits for one such piece at most.
+/// Size of each flush write under normal load. A journal sync waits for at most one such write.
 const PIECE_BYTES: usize = 64 << 10;
-/// From this rate of adds on, bandwidth counts more than that.
+/// Add rate above which the flush uses large writes, because bandwidth then matters more than sync latency.
 const BUSY_BYTES_PER_SECOND: f64 = 32e6;
-/// The flush ends when the next generation is so full: at the earliest, and beside a slow journal.
+/// The fill level of the next generation at which the flush should finish: `EARLIEST` normally, and up to
+/// `LATEST` when journal syncs are slow.
 const EARLIEST: f64 = 0.5;
 const LATEST: f64 = 0.8;
-/// Entries that come more slowly count as filling a generation in this time: the journal keeps its segments until the flush
-/// ends.
+/// Upper bound on the estimated time to fill a generation. The bound keeps a flush short under light load,
+/// because journal segments are not freed until the flush ends.
 const FILL_SECONDS_MAX: f64 = 10.0;
-/// A shorter pause is not worth its wake-up, and a longer one would miss a change of the rate.
+/// Bounds on the pause between two writes. A shorter pause is not worth the wake-up, and a longer pause would
+/// react too slowly to a change in the add rate.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The plan of one flush.
+/// The pacing parameters of one flush.
 pub(super) struct FlushPace {
     pub(super) begun: Duration,
-    /// To be written.
+    /// Total number of bytes to flush.
     pub(super) bytes: u64,
-    /// At which the next generation is full.
+    /// Size at which the next generation is full.
     pub(super) generation_bytes: u64,
 }
 
 impl FlushPace {
-    /// The pause before the next piece, and its size, when so many bytes were `written` and `added` since the beginning.
+    /// Returns the pause before the next write and the size of that write. `written` is the number of bytes
+    /// flushed so far, and `added` is the number of bytes accepted since the flush began.
     pub(super) fn next(
         &self,
         now: Duration,
@@ -58,7 +61,8 @@ mod tests {
 
     const BYTES: u64 = 32_000_000;
 
-    /// Tenths of a second that a flush takes on a disk that takes no time, and its last piece. `added`: bytes by seconds.
+    /// Simulates a flush on an infinitely fast disk. Returns its duration in tenths of a second and the size
+    /// of its last write. `added` maps elapsed seconds to the bytes accepted by then.
     fn flush(added: impl Fn(f64) -> f64, journal_ms: u64) -> (f64, usize) {
         let pace = FlushPace { begun: Duration::ZERO, bytes: BYTES, generation_bytes: BYTES };
         let (mut now, mut written, mut piece) = (Duration::ZERO, 0, 0);
@@ -77,17 +81,17 @@ mod tests {
     }
 
     #[test]
-    fn it_gives_way_to_a_slow_journal_but_ends_before_the_cache_is_full() {
+    fn a_flush_yields_to_a_slow_journal_but_ends_before_the_cache_is_full() {
         assert_eq!(flush(|seconds| 16e6 * seconds, 10).0, 16.0);
     }
 
     #[test]
-    fn it_keeps_up_with_a_load_that_begins_meanwhile() {
+    fn a_flush_speeds_up_when_the_load_rises() {
         assert_eq!(flush(|seconds| 16e6 * (seconds - 1.0).max(0.0), 0).0, 20.0);
     }
 
     #[test]
-    fn what_came_slowly_does_not_wait_in_the_journal_for_long() {
+    fn a_flush_under_light_load_has_a_bounded_duration() {
         assert_eq!(flush(|_| 0.0, 0).0, 50.0);
     }
 }

@@ -1,4 +1,4 @@
-//! The engine's figures of this moment, for metrics and the control service.
+//! Collects the engine's current gauge values for metrics and the control service.
 
 use std::sync::Arc;
 
@@ -6,19 +6,20 @@ use super::Engine;
 use crate::metrics::{DirGauges, Gauges, Metrics, ServerStatus};
 
 impl<T: Send + 'static> Engine<T> {
-    /// The bookie's counters.
+    /// Returns the bookie's metrics registry.
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
-    /// Bytes and entries of the write cache, and bytes of journal, that no checkpoint covers.
-    pub(crate) fn not_in_logs(&self) -> (u64, u64, u64) {
+    /// Returns the amount of unflushed data: bytes in the write cache, entries in the write cache, and
+    /// journal bytes that no checkpoint covers.
+    pub(crate) fn unflushed(&self) -> (u64, u64, u64) {
         let state = self.lock();
         let (bytes, entries) = state.cache.size();
         (bytes, entries, state.journal_bytes)
     }
 
-    /// The figures of this moment. Asks the file system for space: blocks.
+    /// Returns the current gauge values. Blocks while querying the file system for free space.
     pub(crate) fn gauges(&self, status: ServerStatus) -> Gauges {
         let dirs = self.disk.ledger_dirs.iter().enumerate().map(|(at, path)| DirGauges {
             path: path.clone(),
@@ -30,7 +31,7 @@ impl<T: Send + 'static> Engine<T> {
         let state = self.lock();
         let (write_cache_bytes, write_cache_entries) = state.cache.size();
         let logs =
-            state.logs.values().map(|open| (open.log.bytes, state.ledgers.use_of(open.log.id).entries));
+            state.logs.values().map(|open| (open.log.bytes, state.ledgers.usage_of(open.log.id).entries));
         let (log_bytes, entries) = logs.fold((0, 0), |sum, log| (sum.0 + log.0, sum.1 + log.1));
         Gauges {
             status,

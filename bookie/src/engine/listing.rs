@@ -1,64 +1,65 @@
-//! Lists ledgers and logs for operators, a bounded portion at a time.
+//! Lists ledgers and entry logs for operators, in pages of bounded size.
 
 use std::path::PathBuf;
 
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::{Engine, LEDGERS_PER_TURN, State};
-use crate::index::{Ledger, LogUse};
+use crate::index::{Ledger, LogUsage};
 
-/// A ledger, as far as this bookie knows it.
+/// A summary of what this bookie stores for one ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LedgerFacts {
+pub(crate) struct LedgerSummary {
     pub(crate) ledger: LedgerId,
     pub(crate) fenced: bool,
     pub(crate) last_entry: Option<EntryId>,
     pub(crate) last_add_confirmed: Option<EntryId>,
-    /// Stretches of entries in logs.
+    /// Number of runs (sequences of consecutive entries) that the ledger has in entry logs.
     pub(crate) runs: u64,
-    /// Bytes of its entries in logs.
+    /// Total size of the ledger's entries in entry logs.
     pub(crate) live_bytes: u64,
     pub(crate) deleted: bool,
 }
 
-/// An entry log.
+/// A summary of one entry log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogFacts {
+pub(crate) struct LogSummary {
     pub(crate) log: u64,
     pub(crate) dir: PathBuf,
     pub(crate) bytes: u64,
-    /// What it holds, and how much of that is live; `None` when the log is damaged.
-    pub(crate) contents: Option<(u64, LogUse)>,
+    /// The total number of entries in the log and the log's live usage, or `None` if the log is damaged.
+    pub(crate) contents: Option<(u64, LogUsage)>,
 }
 
-/// Some of many, and where to go on.
+/// One page of a listing.
 pub(crate) struct Page<Item> {
     pub(crate) items: Vec<Item>,
-    /// `None` at the end.
+    /// The position at which the next page starts, or `None` on the last page.
     pub(crate) next: Option<u64>,
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// At most `max` ledgers from `from` on, which is 0 at first and `next` of the page before afterwards. Pages taken
-    /// one after the other show every ledger that is there all the while once.
-    pub(crate) fn ledger_page(&self, from: u64, max: usize) -> Page<LedgerFacts> {
+    /// Returns at most `max` ledgers, starting at position `from`. Pass 0 for the first page and the previous
+    /// page's `next` afterwards. Every ledger that exists throughout the listing appears exactly once.
+    pub(crate) fn ledger_page(&self, from: u64, max: usize) -> Page<LedgerSummary> {
         let mut page = Page { items: Vec::new(), next: Some(from) };
         while let Some(from) = page.next.filter(|_| page.items.len() < max) {
             let state = self.lock();
             let portion = LEDGERS_PER_TURN.min(max - page.items.len());
             let (ledgers, next) = state.ledgers.walk(usize::try_from(from).unwrap_or(usize::MAX), portion);
-            page.items.extend(ledgers.map(ledger_facts));
+            page.items.extend(ledgers.map(ledger_summary));
             page.next = next.map(|next| next as u64);
         }
         page
     }
 
-    /// One ledger; `None` when it is not known.
-    pub(crate) fn ledger_facts(&self, ledger: LedgerId) -> Option<LedgerFacts> {
-        self.lock().ledgers.get(ledger).map(ledger_facts)
+    /// Returns the summary of one ledger, or `None` if this bookie does not have the ledger.
+    pub(crate) fn ledger_summary(&self, ledger: LedgerId) -> Option<LedgerSummary> {
+        self.lock().ledgers.get(ledger).map(ledger_summary)
     }
 
-    /// What `take` makes of every ledger, without `None`. Holds the engine's lock for a moment at a time.
+    /// Applies `take` to every ledger and collects the `Some` results. Releases the engine lock between
+    /// batches of ledgers.
     pub(super) fn collect_ledgers<Item>(&self, take: impl Fn(&Ledger) -> Option<Item>) -> Vec<Item> {
         let (mut items, mut from) = (Vec::new(), Some(0));
         while let Some(place) = from {
@@ -70,8 +71,8 @@ impl<T: Send + 'static> Engine<T> {
         items
     }
 
-    /// At most `max` logs with ids from `from` on, ascending.
-    pub(crate) fn log_page(&self, from: u64, max: usize) -> Page<LogFacts> {
+    /// Returns at most `max` entry logs whose ids are `from` or higher, sorted by id.
+    pub(crate) fn log_page(&self, from: u64, max: usize) -> Page<LogSummary> {
         let mut rows = self.lock().log_rows();
         rows.retain(|row| row.log >= from);
         let next = rows.get(max).map(|row| row.log);
@@ -79,7 +80,7 @@ impl<T: Send + 'static> Engine<T> {
         let mut items = Vec::with_capacity(rows.len());
         for rows in rows.chunks(LEDGERS_PER_TURN) {
             let state = self.lock();
-            items.extend(rows.iter().map(|row| LogFacts {
+            items.extend(rows.iter().map(|row| LogSummary {
                 log: row.log,
                 dir: self.disk.ledger_dirs.get(row.dir as usize).cloned().unwrap_or_default(),
                 bytes: row.bytes,
@@ -91,14 +92,14 @@ impl<T: Send + 'static> Engine<T> {
 }
 
 impl State {
-    fn contents(&self, log: u64) -> Option<(u64, LogUse)> {
-        Some((self.logs.get(&log)?.log.entries, self.ledgers.use_of(log)))
+    fn contents(&self, log: u64) -> Option<(u64, LogUsage)> {
+        Some((self.logs.get(&log)?.log.entries, self.ledgers.usage_of(log)))
     }
 }
 
-fn ledger_facts(known: &Ledger) -> LedgerFacts {
+fn ledger_summary(known: &Ledger) -> LedgerSummary {
     let parts = known.runs().parts();
-    LedgerFacts {
+    LedgerSummary {
         ledger: known.id(),
         fenced: known.fenced().is_some(),
         last_entry: known.last_entry(),

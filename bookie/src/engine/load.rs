@@ -1,5 +1,6 @@
-//! Loads what is stored: checkpoint, logs, journal, in this order. It must never call an entry absent that it could not
-//! read, and start also on full disks.
+//! Loads the stored state at startup: first the checkpoint, then the entry logs, then the journal. An entry
+//! that could not be read must never be reported as absent, and loading must succeed even if the disks are
+//! full.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -8,10 +9,10 @@ use bytes::Buf;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::Semaphore;
 
-use super::checkpointer::{Checkpointer, Covered};
+use super::checkpointer::{Checkpointer, JournalCoverage};
 use super::dirs::Dirs;
 use super::disk::{Disk, OpenLog};
-use super::flush::Taken;
+use super::flush::FlushJob;
 use super::{ENTRY_OVERHEAD_BYTES, Limits, State};
 use crate::checkpoint::{self, Checkpoint, Copies, LogRow};
 use crate::entry_log::{self, Run};
@@ -20,29 +21,31 @@ use crate::index::Ledgers;
 use crate::journal::ReplayFrom;
 use crate::journal::record::Record;
 
-/// The state as far as it is loaded.
+/// The engine state while it is being loaded at startup.
 pub(super) struct Loader<'a> {
     disk: &'a Disk,
     dirs: &'a Dirs,
     limits: Limits,
     room: Arc<Semaphore>,
     pub(super) state: State,
-    pub(super) covered: Covered,
+    pub(super) covered: JournalCoverage,
     pub(super) checkpointer: Checkpointer,
-    /// Entries of the journal for which no ledger directory had space.
-    pub(super) pending: Option<Taken>,
+    /// Replayed entries that could not be flushed because no ledger directory had space.
+    pub(super) pending: Option<FlushJob>,
 }
 
 impl<'a> Loader<'a> {
     pub(super) fn new(disk: &'a Disk, dirs: &'a Dirs, limits: Limits, room: Arc<Semaphore>) -> Self {
-        let (state, covered) = (State::empty(), Covered::default());
+        let (state, covered) = (State::empty(), JournalCoverage::default());
         let checkpointer = Checkpointer::new(None, Copies::unknown(disk.dirs()));
         Loader { disk, dirs, limits, room, state, covered, checkpointer, pending: None }
     }
 
-    /// Loads the checkpoint and the logs that it names.
+    /// Loads the checkpoint and opens the entry logs that it lists. Returns the position from which the
+    /// journal must be replayed.
     pub(super) fn load_checkpoint(&mut self) -> Result<ReplayFrom, OpenError> {
-        // New logs get higher ids than every file there is, named by a checkpoint or not.
+        // New entry logs get higher ids than every existing file, whether or not a checkpoint lists that
+        // file.
         let last_file = self.disk.sealed_logs()?.iter().map(|row| row.log).max().unwrap_or(0);
         self.state.next_log = last_file + 1;
         let (copies, checkpoint) = match self.disk.read_checkpoint() {
@@ -50,7 +53,8 @@ impl<'a> Loader<'a> {
                 return Err(OpenError::ForeignCheckpoint);
             }
             Ok((copies, Some(checkpoint))) => (copies, checkpoint),
-            // No harm if the journal reaches back to its beginning; otherwise the replay reports the damage.
+            // A missing checkpoint is harmless if the journal still has its first record. Otherwise, replay
+            // reports the damage.
             Ok((_, None)) | Err(checkpoint::ReadError::Format(checkpoint::FormatError::Damaged)) => {
                 return Ok(ReplayFrom { floor: None, sequence: 0 });
             }
@@ -63,19 +67,21 @@ impl<'a> Loader<'a> {
         for row in ledgers {
             self.state.ledgers.restore(row);
         }
-        // Ascending, so that the newest copy of an entry wins.
+        // Open the logs in ascending id order, so that the newest copy of an entry wins.
         for row in logs {
             self.open_log(row)?;
         }
-        self.covered = Covered { sequence, floor };
+        self.covered = JournalCoverage { sequence, floor };
         Ok(ReplayFrom { floor: Some(floor), sequence })
     }
 
-    /// Decides about sealed logs that the checkpoint does not name. After a whole replay the journal has their entries,
-    /// and they are removed. After a damaged one they may hold the only copy of some entries; also where a log that the
-    /// checkpoint names cannot be opened: it may have been rewritten into an unnamed one, and the last change of the
-    /// checkpoint be lost in every copy.
-    pub(super) fn settle_unnamed(&mut self) -> Result<(), OpenError> {
+    /// Removes or adopts the sealed entry logs that the checkpoint does not list.
+    ///
+    /// After a complete replay, the journal has their entries, so they are removed. After a damaged replay,
+    /// they may hold the only copy of some entries, so they are adopted. They are also adopted if a listed
+    /// log cannot be opened: compaction may have rewritten that log into an unlisted one, with the last
+    /// checkpoint change then lost in every copy.
+    pub(super) fn handle_unlisted_logs(&mut self) -> Result<(), OpenError> {
         let rows = self.state.log_rows();
         let named: HashSet<u64> = rows.iter().map(|row| row.log).collect();
         let unnamed = self.disk.sealed_logs()?.into_iter().filter(|row| !named.contains(&row.log));
@@ -84,7 +90,11 @@ impl<'a> Loader<'a> {
                 self.disk.remove_log(&row)?;
                 continue;
             }
-            tracing::warn!(log = row.log, "taking up an entry log that no readable checkpoint names");
+            tracing::warn!(
+                log = row.log,
+                "found an entry log that no readable checkpoint lists; keeping it because it may hold the \
+                 only copy of some entries"
+            );
             self.open_log_with(row, |ledgers, runs| {
                 runs.iter().for_each(|run| _ = ledgers.ensure(run.ledger));
             })?;
@@ -104,13 +114,14 @@ impl<'a> Loader<'a> {
     ) -> Result<(), OpenError> {
         let (open, runs) = match self.open_or_rebuild(&row) {
             Ok(opened) => opened,
-            // An unreadable log, or disk, must not keep the others from serving.
+            // One unreadable entry log or disk must not prevent the other logs from being served.
             Err(
                 reason @ (entry_log::OpenError::Format(entry_log::FormatError::Damaged)
                 | entry_log::OpenError::Foreign
                 | entry_log::OpenError::Io(_)),
             ) => {
-                tracing::error!(log = row.log, %reason, "an entry log cannot be read: what is not found elsewhere cannot be called absent");
+                tracing::error!(log = row.log, %reason, "could not read an entry log; reads of entries that are not found elsewhere return an \
+                     error instead of 'no such entry'");
                 self.state.damaged_logs.push(row);
                 return Ok(());
             }
@@ -121,7 +132,8 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Opens a log by its own index, or, if that is damaged, by one rebuilt from its entries.
+    /// Opens an entry log using its stored index. If that index is damaged, rebuilds it from the log's
+    /// entries.
     fn open_or_rebuild(&mut self, row: &LogRow) -> Result<(OpenLog, Vec<Run>), entry_log::OpenError> {
         match self.disk.open_log(row) {
             Err(
@@ -129,7 +141,7 @@ impl<'a> Loader<'a> {
                 | entry_log::OpenError::Foreign),
             ) => {
                 let (open, runs, complete) = self.disk.rebuild_log(row)?;
-                tracing::error!(log = row.log, %reason, complete, "the index of an entry log is damaged: rebuilt from its entries");
+                tracing::error!(log = row.log, %reason, complete, "the index of an entry log is damaged; rebuilt the index from the log's entries");
                 if !complete {
                     self.state.incomplete_logs.push(row.log);
                 }
@@ -139,12 +151,12 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Applies a journal record.
+    /// Applies one replayed journal record to the engine state.
     pub(super) fn apply(&mut self, sequence: u64, record: Record) -> Result<(), OpenError> {
         self.state.journal_bytes += record.encoded_len() as u64;
         match record {
             Record::Entry(body) => {
-                self.make_room(sequence - 1, body.len() + ENTRY_OVERHEAD_BYTES)?;
+                self.reserve_cache_for_replay(sequence - 1, body.len() + ENTRY_OVERHEAD_BYTES)?;
                 let mut ids = &body[..];
                 let (ledger, entry) = (LedgerId(ids.get_u64()), EntryId(ids.get_u64()));
                 let lac = EntryId::from_wire(ids.get_i64());
@@ -157,7 +169,7 @@ impl<'a> Loader<'a> {
             Record::Fence { ledger } => self.state.ledgers.ensure(ledger).fence(0),
             Record::ExplicitLac { ledger, body } => {
                 let known = self.state.ledgers.ensure(ledger);
-                // The blob begins with the ledger id and the LAC.
+                // The explicit LAC body starts with the ledger id, followed by the LAC.
                 let lac = body.get(8..16).and_then(|mut lac| EntryId::from_wire(lac.get_i64()));
                 known.note_last_add_confirmed(lac);
                 known.set_explicit_lac(body);
@@ -166,13 +178,14 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Makes room for a journalled entry. When the cache is three quarters full it is flushed during the replay, up to
-    /// `covered`, the sequence applied last. This is the exception, because such a flush takes all of the disk's
-    /// bandwidth: mostly the whole journal fits, and is flushed at a slow pace while the bookie serves. Without space
-    /// for a flush the rest of the journal is held in memory, whatever the cache's limit: it is as long as the journal
-    /// was allowed to be.
-    fn make_room(&mut self, covered: u64, bytes: usize) -> Result<(), OpenError> {
-        let permits = u32::try_from(bytes).expect("a record's body is bounded");
+    /// Reserves write cache capacity for a replayed entry. If the cache is three quarters full, first flushes
+    /// it up to `covered`, the sequence number of the last applied record.
+    ///
+    /// A flush during replay uses the full disk bandwidth, but is rare: usually the whole journal fits in the
+    /// cache and is flushed slowly once the bookie is serving. If there is no disk space for the flush, the
+    /// rest of the journal stays in memory beyond the cache's limit, bounded only by the journal's size.
+    fn reserve_cache_for_replay(&mut self, covered: u64, bytes: usize) -> Result<(), OpenError> {
+        let permits = u32::try_from(bytes).expect("the size of a journal record fits in a u32");
         if self.state.cache.active.bytes() + bytes > self.limits.write_cache_bytes / 4 * 3
             && !self.state.cache.active.is_empty()
             && self.pending.is_none()
@@ -182,8 +195,10 @@ impl<'a> Loader<'a> {
         match self.room.clone().try_acquire_many_owned(permits) {
             Ok(room) => self.state.cache.active.hold(room),
             Err(_) if self.pending.is_some() => {}
-            // The cache was larger when the entry was written. It is held all the same.
-            Err(_) => tracing::warn!(bytes, "a journalled entry is larger than the write cache"),
+            // The write cache was larger when the entry was written. The entry is cached anyway.
+            Err(_) => {
+                tracing::warn!(bytes, "a replayed entry does not fit in the write cache; caching it anyway")
+            }
         }
         Ok(())
     }
@@ -195,18 +210,18 @@ impl<'a> Loader<'a> {
         let written = self.dirs.in_some_dir(log, entry_log::OpenError::io, write);
         let Some((open, runs)) = written.map_err(FatalError::entry_log)? else {
             tracing::error!(
-                "no ledger directory has space for what the journal holds: starting read-only, with the rest of the \
-                 journal in memory; free some space, and the bookie goes on by itself"
+                "no ledger directory has space to flush the replayed journal; starting read-only with the \
+                 rest of the journal in memory; the bookie becomes writable once space is freed"
             );
-            self.pending = Some(Taken { generation, sequence: covered, log });
+            self.pending = Some(FlushJob { generation, sequence: covered, log });
             return Ok(());
         };
         self.state.add_log(open, &runs);
         self.state.cache.release();
-        // The first flush after the start frees the segments.
-        self.covered = Covered { sequence: covered, floor: self.covered.floor.max(1) };
-        // If the checkpoint cannot be written for want of space, the log stays unnamed and the journal whole; a later
-        // checkpoint names the log.
+        // No journal segments are freed here. The first flush after startup frees them.
+        self.covered = JournalCoverage { sequence: covered, floor: self.covered.floor.max(1) };
+        // If there is no space for the checkpoint, the new log stays unlisted and the journal stays intact. A
+        // later checkpoint lists the log.
         let state = &mut self.state;
         let with = &mut |act: &mut dyn FnMut(&mut State)| act(state);
         self.checkpointer.write(self.disk, self.dirs, self.covered, with)?;

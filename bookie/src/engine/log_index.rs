@@ -1,4 +1,5 @@
-//! Brings new logs into the index, and tells what is live in a log, holding the engine's lock for a moment at a time.
+//! Adds new entry logs to the index and finds the live entries of a log. Both operations release the engine
+//! lock between small batches.
 
 use std::sync::Arc;
 
@@ -6,70 +7,76 @@ use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::disk::OpenLog;
-use super::read::Place;
+use super::read::EntryLocation;
 use super::{Engine, State};
 use crate::entry_log::{Log, OpenError, Run, Unreadable};
 use crate::index::{Offsets, Part, Slot};
 
-/// Runs taken into the index under one hold of the engine's lock.
+/// Maximum number of runs processed each time the engine lock is taken.
 pub(super) const RUNS_PER_TURN: usize = 512;
 
-/// Live entries of a log, to be read one after the other.
-pub(super) struct Live {
+/// A read cursor over consecutive live entries of one ledger in an entry log.
+pub(super) struct LiveRange {
     pub(super) ledger: LedgerId,
-    /// The first entry that was not read yet.
+    /// The next entry to read.
     pub(super) from: EntryId,
     part: Part,
     pub(super) log: Arc<Log>,
 }
 
-impl Live {
+impl LiveRange {
     fn is_done(&self) -> bool {
         self.from > self.part.last()
     }
 
-    /// Reads the next entries, at least one and about `bytes_max`, or returns the error about the first. Blocks.
+    /// Reads the next entries: at least one, and up to about `bytes_max` bytes. Returns an error if the first
+    /// entry is unreadable. Blocks on disk I/O.
     pub(super) fn read(&self, bytes_max: usize) -> Result<Vec<Bytes>, Unreadable> {
         let stretch = (self.part.last().0 - self.from.0 + 1).min(ENTRIES_PER_READ);
         let slot_at = self.log.slot_at(self.part.slot_of(self.from));
-        let place = Place { log: self.log.clone(), slot_at, stretch, ledger: self.ledger, entry: self.from };
+        let place =
+            EntryLocation { log: self.log.clone(), slot_at, stretch, ledger: self.ledger, entry: self.from };
         place.read(ENTRIES_PER_READ, bytes_max)
     }
 }
 
-/// Most entries read at once.
+/// Maximum number of entries in one read.
 const ENTRIES_PER_READ: u64 = 512;
 
-/// Live parts of logs, to be read in order. Those before `next` are done.
+/// A queue of live entry ranges to read in order. The ranges before index `next` are finished.
 pub(super) struct LiveParts {
-    parts: Vec<Live>,
+    parts: Vec<LiveRange>,
     next: usize,
 }
 
 impl LiveParts {
-    pub(super) fn new(parts: Vec<Live>) -> Self {
+    pub(super) fn new(parts: Vec<LiveRange>) -> Self {
         LiveParts { parts, next: 0 }
     }
 
-    /// The part to go on with, unless all are done; skips those of ledgers that are not `wanted`.
-    pub(super) fn next(&mut self, wanted: impl Fn(LedgerId) -> bool) -> Option<&mut Live> {
-        let is_left = |live: &Live| !live.is_done() && wanted(live.ledger);
+    /// Returns the next unfinished range, skipping the ledgers for which `wanted` returns false. Returns
+    /// `None` when all ranges are finished.
+    pub(super) fn next(&mut self, wanted: impl Fn(LedgerId) -> bool) -> Option<&mut LiveRange> {
+        let is_left = |live: &LiveRange| !live.is_done() && wanted(live.ledger);
         self.next += self.parts[self.next..].iter().position(is_left).unwrap_or(self.parts.len() - self.next);
         self.parts.get_mut(self.next)
     }
 }
 
-/// Slots to read from logs, which stay open until then.
-pub(super) struct Unread(Vec<(Slot, Arc<Log>)>);
+/// Slots whose offsets must be read from disk outside the engine lock. Each slot keeps its entry log open
+/// until then.
+pub(super) struct PendingSlots(Vec<(Slot, Arc<Log>)>);
 
-impl Unread {
-    /// Reads them, as far as they can be. Blocks.
+impl PendingSlots {
+    /// Reads the offset in each slot, and logs and skips unreadable slots. Blocks on disk I/O.
     pub(super) fn read(self) -> Offsets {
         let mut offsets = Offsets::default();
         for (slot, log) in self.0 {
             match log.offset(slot.slot) {
                 Ok(offset) => offsets.insert(slot, offset),
-                Err(error) => tracing::warn!(log = log.id, %error, "cannot read a slot of an entry log"),
+                Err(error) => {
+                    tracing::warn!(log = log.id, %error, "could not read an offset slot of an entry log; the log's live size is estimated instead")
+                }
             }
         }
         offsets
@@ -77,32 +84,32 @@ impl Unread {
 }
 
 impl State {
-    /// An id higher than every log's so far. Of two copies of an entry the one in the log with the higher id counts: a
-    /// log that takes its id later has the newer copies.
+    /// Allocates an entry log id that is higher than all earlier ids. If two logs hold the same entry, the
+    /// copy in the log with the higher id wins, so a log that gets its id later must hold the newer copies.
     pub(super) fn take_log_id(&mut self) -> u64 {
         self.next_log += 1;
         self.next_log - 1
     }
 
-    pub(super) fn offsets(&self, slots: &[Slot]) -> Unread {
+    pub(super) fn offsets(&self, slots: &[Slot]) -> PendingSlots {
         let log = |slot: &Slot| Some((*slot, self.logs.get(&u64::from(slot.log))?.log.clone()));
-        Unread(slots.iter().filter_map(log).collect())
+        PendingSlots(slots.iter().filter_map(log).collect())
     }
 }
 
 impl State {
-    /// What is live of a run.
-    fn live_parts(&self, log: &Arc<Log>, run: &Run) -> impl Iterator<Item = Live> {
+    /// Returns the parts of `run` for which the index still points to `log`.
+    fn live_parts(&self, log: &Arc<Log>, run: &Run) -> impl Iterator<Item = LiveRange> {
         let ledger = self.ledgers.get(run.ledger);
         let parts = ledger.map_or(&[][..], |ledger| ledger.runs().within(run.first, run.last()));
         let parts = parts.iter().filter(|part| part.log() == log.id);
-        parts.map(|part| Live { ledger: run.ledger, from: part.first(), part: *part, log: log.clone() })
+        parts.map(|part| LiveRange { ledger: run.ledger, from: part.first(), part: *part, log: log.clone() })
     }
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// What is live of a log, ascending by (ledger, entry). Blocks.
-    pub(super) fn live_of(&self, log: &Arc<Log>) -> Result<Vec<Live>, OpenError> {
+    /// Returns the live entry ranges of an entry log, sorted by ledger id and entry id. Blocks on disk I/O.
+    pub(super) fn live_ranges(&self, log: &Arc<Log>) -> Result<Vec<LiveRange>, OpenError> {
         let mut live = Vec::new();
         for runs in log.runs()?.chunks(RUNS_PER_TURN) {
             let state = self.lock();
@@ -111,17 +118,18 @@ impl<T: Send + 'static> Engine<T> {
         Ok(live)
     }
 
-    /// Indexes a flushed log, newer than all before. Blocks. The caller holds the flush: parts come and move only under
-    /// it, so that the offsets read before the cut still hold.
+    /// Adds a newly flushed entry log, which is newer than all others, to the index. The caller must hold the
+    /// flush lock. Index parts are added and moved only under that lock, so the offsets read before
+    /// overlapping parts are trimmed stay valid. Blocks on disk I/O.
     pub(super) fn index_log(&self, open: OpenLog, runs: &[Run]) {
         let log = open.log.clone();
         self.lock().logs.insert(log.id, open);
         for runs in runs.chunks(RUNS_PER_TURN) {
-            let unread = {
+            let pending = {
                 let state = self.lock();
                 state.offsets(&state.ledgers.slots_to_cut(&log, runs))
             };
-            let offsets = unread.read();
+            let offsets = pending.read();
             self.lock().ledgers.add_runs(&log, runs, &offsets);
         }
     }

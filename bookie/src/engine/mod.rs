@@ -1,6 +1,7 @@
-//! The storage engine: the ledger table and the write cache behind one short lock, the journal and the flush thread.
-//! The server applies a batch of requests in one [`Turn`]; what a turn accepted is durable when its token completes. It
-//! must never know of sockets or wire formats, and never wait for anything while it holds its lock.
+//! The storage engine, which consists of the ledger table and the write cache (both behind one briefly held
+//! lock), the journal and the flush thread. The server applies each batch of requests in one [`Turn`], and
+//! the turn's changes are durable once its token is completed. The engine must never know about sockets or
+//! wire formats, and must never block while holding its lock.
 
 pub(crate) mod background;
 #[cfg(test)]
@@ -50,16 +51,16 @@ use self::dirs::Dirs;
 pub(crate) use self::disk::Disk;
 use self::disk::OpenLog;
 use self::flush::FlushSignal;
-pub(crate) use self::listing::{LedgerFacts, LogFacts};
+pub(crate) use self::listing::{LedgerSummary, LogSummary};
 pub use self::mode::{Mode, ReadOnlyReason};
-use self::presence::Presence;
-pub(crate) use self::read::{Lookup, Place, is_entry};
+use self::presence::DirMonitor;
+pub(crate) use self::read::{EntryLocation, Lookup, is_entry};
 pub(crate) use self::scrub::Findings;
 pub(crate) use self::scrub::ScrubCounts;
 pub(crate) use self::space_report::{LedgerReport, LogReport, SpaceReport};
-pub(crate) use self::turn::{Add, Refused, Turn};
+pub(crate) use self::turn::{Add, Turn, WriteRejected};
 use self::waiters::Waiters;
-pub(crate) use self::waiters::{LacWait, News};
+pub(crate) use self::waiters::{LacWait, LedgerEvent};
 use crate::cache::{ReadCache, WriteCache};
 use crate::checkpoint::LogRow;
 use crate::error::FatalError;
@@ -67,7 +68,7 @@ use crate::index::Ledgers;
 use crate::journal::{DeviceOptions, Journal};
 use crate::metrics::Metrics;
 
-/// Sizes that the engine keeps to.
+/// The size limits and journal options of the storage engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) write_cache_bytes: usize,
@@ -75,42 +76,45 @@ pub(crate) struct Limits {
     pub(crate) journal_bytes: u64,
     pub(crate) segment_bytes: u64,
     pub(crate) journal_device: DeviceOptions,
-    /// Free space of a disk below which the bookie goes read-only.
+    /// Free disk space below which the bookie becomes read-only.
     pub(crate) free_bytes_min: u64,
 }
 
-/// Bytes that an entry takes in the write cache beside its body: slots of map and vector, and its share of the index.
+/// Bytes charged to the write cache for each entry in addition to its body. This covers the entry's map and
+/// vector slots and its share of the index.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// Ledgers, or logs, visited under one hold of the engine's lock.
+/// Maximum number of ledgers or entry logs visited each time the engine lock is taken.
 const LEDGERS_PER_TURN: usize = 512;
 
-/// Everything the lock guards.
+/// The state protected by the engine lock.
 struct State {
     ledgers: Ledgers,
     cache: WriteCache,
     logs: HashMap<u64, OpenLog>,
-    /// Logs of the checkpoint that could not be opened. While there is one, no entry can be called absent.
+    /// Entry logs that the checkpoint lists but that could not be opened. While any exist, no entry may be
+    /// reported as absent.
     damaged_logs: Vec<LogRow>,
-    /// Open logs that may once have held more entries than can be found in them: as long as one of them is open, no
-    /// entry can be called absent either.
+    /// Ids of open entry logs from which entries may have been lost. While any of these logs is open, no
+    /// entry may be reported as absent.
     incomplete_logs: Vec<u64>,
     next_log: u64,
-    /// Bytes journalled since the last checkpoint began.
+    /// Number of bytes written to the journal since the last checkpoint started.
     journal_bytes: u64,
-    /// Acknowledged journal records are missing: no entry can be called absent.
+    /// Whether acknowledged journal records may be missing, in which case no entry may be reported as absent.
     incomplete: bool,
     mode: Mode,
     waiters: Waiters,
-    /// Bytes that may be accepted until the free space is looked at again.
+    /// Number of bytes that may still be accepted before the next free-space check.
     space_credit: u64,
 }
 
-/// `T` is handed back when the records submitted with it are durable.
+/// The storage engine of a bookie. `T` is a completion token, which the engine hands back once the journal
+/// records submitted with it are durable.
 pub(crate) struct Engine<T> {
     disk: Disk,
     dirs: Dirs,
-    presence: Presence,
+    presence: DirMonitor,
     limits: Limits,
     state: Mutex<State>,
     journal: Journal<T>,
@@ -125,25 +129,25 @@ pub(crate) struct Engine<T> {
 
 impl<T: Send + 'static> Engine<T> {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding the engine's lock")
+        self.state.lock().expect("the engine lock is not poisoned")
     }
 
-    /// Waits until the write cache has room for `bytes` (see [`ENTRY_OVERHEAD_BYTES`]), at most half of the cache: this
-    /// is how a full cache slows clients down. `None` when the disks are full, so that no flush can make room: the adds
-    /// must be refused. Cancel-safe.
+    /// Waits for `bytes` of write cache capacity (see [`ENTRY_OVERHEAD_BYTES`]), which applies backpressure
+    /// to clients when the cache is full. `bytes` must not exceed half of the cache. Returns `None` if the
+    /// disks are full and no flush can free capacity; the caller must then reject the adds. Cancel-safe.
     pub(crate) async fn room(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let permits = u32::try_from(bytes).expect("a batch is bounded by the frame limit");
+        let permits = u32::try_from(bytes).expect("the frame limit keeps the size of a batch within a u32");
         if let Ok(room) = self.room.clone().try_acquire_many_owned(permits) {
             return Some(room);
         }
-        // The cache can be full before a flush starts by itself.
+        // The cache can fill up before a flush is triggered automatically, so request a flush here.
         self.flush.request();
         let begun = self.metrics.now();
         let mut mode = self.mode();
         let room = tokio::select! {
             biased;
             room = self.room.clone().acquire_many_owned(permits) => {
-                Some(room.expect("the engine never closes its room"))
+                Some(room.expect("the write cache semaphore is never closed"))
             }
             _ = mode.wait_for(|mode| mode.is_exhausted()) => None,
         };
@@ -152,44 +156,46 @@ impl<T: Send + 'static> Engine<T> {
         room
     }
 
-    /// Of an engine without threads: makes durable what was accepted, at most a batch, and completes its tokens; false
-    /// when there is nothing to do. Blocks.
+    /// Writes and syncs at most one batch of accepted records and completes their tokens. Returns false if
+    /// there was nothing to do. Used only with an engine that has no threads. Blocks on disk I/O.
     pub(crate) fn step_journal(&self) -> bool {
         self.journal.step()
     }
 
-    /// The place in the journal of what was accepted last.
+    /// Returns the journal sequence number of the most recently accepted record.
     pub(crate) fn last_accepted(&self) -> u64 {
         self.journal.queue.last_assigned()
     }
 
-    /// Whether everything up to this place is durable.
+    /// Returns whether all journal records up to the sequence number `accepted` are durable.
     pub(crate) fn is_durable(&self, accepted: u64) -> bool {
         self.journal.queue.durable() >= accepted
     }
 
-    /// Takes the lock for one batch of requests.
+    /// Locks the engine to process one batch of requests.
     pub(crate) fn turn(&self) -> Turn<'_, T> {
         Turn::new(self)
     }
 
-    /// The first failure after which nothing is answered any more; `None` until then.
+    /// Returns a watch of the engine's first fatal error, after which no more requests are acknowledged. The
+    /// value is `None` until such an error occurs.
     pub(crate) fn failure(&self) -> watch::Receiver<Option<FatalError>> {
         self.failed.subscribe()
     }
 
-    /// Flushes everything into logs, then ends the threads. Blocks. The caller has stopped all requests.
+    /// Flushes all entries to entry logs and stops the engine's threads. The caller must have stopped sending
+    /// requests. Blocks on disk I/O.
     pub(crate) fn close(&self) -> Result<(), FatalError> {
         self.flush.stop();
-        // What a full disk does not take stays in the journal.
+        // Entries that do not fit on a full disk stay in the journal.
         let flushed = self.flush_now().map(drop);
         self.journal.stop();
         let failed = self.failed.borrow().clone();
         failed.map_or(flushed, Err)
     }
 
-    /// Ends the threads without flushing, as a crash does. Waits for those of the journal, because another bookie may
-    /// use the directory afterwards; blocks for as long as the disk takes to write what is queued.
+    /// Stops the engine's threads without flushing, like a crash. Waits for the journal's threads, because
+    /// another bookie may use the directory afterwards. Blocks until the queued records have been written.
     pub(crate) fn abandon(&self) {
         self.flush.stop();
         self.journal.stop();

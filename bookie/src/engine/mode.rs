@@ -1,20 +1,21 @@
-//! Whether ordinary adds are taken.
-//! Fences, reads and recovery adds go on in read-only mode; the registration follows it.
+//! Tracks whether the bookie is writable or read-only. A read-only bookie rejects ordinary adds but still
+//! serves fences, reads and recovery adds. The bookie's registration follows this mode.
 
 use std::fmt;
 
 use super::{Engine, State};
 
-/// Why a bookie takes no ordinary adds. Several may hold at once.
+/// A reason why a bookie rejects ordinary adds. Several reasons may apply at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOnlyReason {
-    /// The journal's disk, or every ledger directory's, has less free space than the reserve. Ends by itself.
+    /// Free space is below the reserve on the journal disk or in every ledger directory. This reason clears
+    /// automatically when space is freed.
     LowSpace,
-    /// An operator has switched it read-only.
+    /// An operator has set the bookie to read-only.
     Operator,
-    /// Acknowledged journal records are missing: a fence may be among them.
+    /// Acknowledged journal records are missing, and one of them may have been a fence.
     Incomplete,
-    /// It is being emptied: its copies are made elsewhere.
+    /// The bookie is being drained: its ledgers are being re-replicated to other bookies.
     Draining,
 }
 
@@ -35,48 +36,48 @@ impl fmt::Display for ReadOnlyReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             ReadOnlyReason::LowSpace => "low disk space",
-            ReadOnlyReason::Operator => "an operator's wish",
+            ReadOnlyReason::Operator => "an operator's request",
             ReadOnlyReason::Incomplete => "missing journal records",
-            ReadOnlyReason::Draining => "being emptied",
+            ReadOnlyReason::Draining => "draining",
         })
     }
 }
 
-/// The reasons that hold now; empty: writable.
+/// The set of reasons why a bookie is currently read-only. The bookie is writable if the set is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mode {
     reasons: u8,
-    /// So little space is left that recovery adds are refused too.
+    /// Whether disk space is so low that recovery adds are rejected too.
     pub(super) exhausted: bool,
 }
 
 impl Mode {
-    /// Whether ordinary adds are refused.
+    /// Returns whether ordinary adds are rejected.
     pub fn is_read_only(self) -> bool {
         self.reasons != 0
     }
 
-    /// Whether every add is refused, those of recovery and re-replication too.
+    /// Returns whether all adds are rejected for lack of space, including recovery and re-replication adds.
     pub fn is_exhausted(self) -> bool {
         self.exhausted
     }
 
-    /// Read-only for want of space only.
+    /// Returns whether low disk space is the only reason for being read-only.
     pub(super) fn is_only_low_on_space(self) -> bool {
         self.reasons == ReadOnlyReason::LowSpace.bit()
     }
 
-    /// Whether there is less space than there should be.
+    /// Returns whether low disk space is one of the reasons for being read-only.
     pub(crate) fn is_low_on_space(self) -> bool {
         self.reasons & ReadOnlyReason::LowSpace.bit() != 0
     }
 
-    /// Why; none when writable.
+    /// Returns the reasons why the bookie is read-only. The iterator is empty if the bookie is writable.
     pub fn reasons(self) -> impl Iterator<Item = ReadOnlyReason> {
         ReadOnlyReason::ALL.into_iter().filter(move |reason| self.reasons & reason.bit() != 0)
     }
 
-    /// This mode with a reason added or taken away.
+    /// Returns this mode with `reason` added if `holds` is true, or removed otherwise.
     pub(super) fn with(mut self, reason: ReadOnlyReason, holds: bool) -> Self {
         self.reasons = if holds { self.reasons | reason.bit() } else { self.reasons & !reason.bit() };
         self
@@ -93,27 +94,28 @@ impl fmt::Display for Mode {
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// The mode, to look at or to wait for a change of.
+    /// Returns a watch of the bookie's writable or read-only mode.
     pub(crate) fn mode(&self) -> tokio::sync::watch::Receiver<Mode> {
         self.mode.subscribe()
     }
 
-    /// Makes a reason hold or no longer hold. Adds that were accepted before stay accepted.
+    /// Sets or clears one reason for being read-only. Adds that were already accepted are not affected.
     pub(crate) fn set_read_only(&self, reason: ReadOnlyReason, holds: bool) {
         let mut state = self.lock();
         let mode = state.mode.with(reason, holds);
         self.change_mode(&mut state, mode);
     }
 
-    /// Under the lock, so that the watchers see changes in the order in which they took effect.
+    /// Applies a new mode and notifies watchers. Runs under the engine lock, so that watchers see changes in
+    /// the order in which they took effect.
     pub(super) fn change_mode(&self, state: &mut State, mode: Mode) {
         if state.mode == mode {
             return;
         }
         if mode.is_read_only() {
-            tracing::warn!(%mode, exhausted = mode.exhausted, "taking no ordinary adds");
+            tracing::warn!(%mode, exhausted = mode.exhausted, "the bookie is read-only and rejects ordinary adds");
         } else {
-            tracing::info!("taking adds again");
+            tracing::info!("the bookie is writable again");
         }
         state.mode = mode;
         self.mode.send_replace(mode);
@@ -127,7 +129,7 @@ mod tests {
     #[test]
     fn a_mode_is_read_only_as_long_as_one_reason_holds() {
         let mode = Mode::default().with(ReadOnlyReason::LowSpace, true).with(ReadOnlyReason::Operator, true);
-        assert_eq!(mode.to_string(), "read-only because of low disk space and an operator's wish");
+        assert_eq!(mode.to_string(), "read-only because of low disk space and an operator's request");
         let mode = mode.with(ReadOnlyReason::LowSpace, false);
         assert!(mode.is_read_only());
         let mode = mode.with(ReadOnlyReason::Operator, false);

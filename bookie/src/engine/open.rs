@@ -1,4 +1,4 @@
-//! Opens the engine: loads what is stored, then starts the threads.
+//! Opens the engine by loading the stored state and then starting its threads.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -7,9 +7,9 @@ use tokio::sync::{Semaphore, watch};
 
 use super::dirs::Dirs;
 use super::disk::{Disk, OpenLog};
-use super::flush::{FlushSignal, Progress};
+use super::flush::{FlushProgress, FlushSignal};
 use super::load::Loader;
-use super::presence::Presence;
+use super::presence::DirMonitor;
 use super::waiters::Waiters;
 use super::{Engine, Findings, Limits, Mode, ReadOnlyReason, State};
 use crate::cache::{ReadCache, WriteCache};
@@ -21,8 +21,8 @@ use crate::journal::{self, Complete, Hooks, Journal};
 use crate::metrics::Metrics;
 
 impl<T: Send + 'static> Engine<T> {
-    /// Opens what `disk` holds, replays the journal and starts the threads. `complete` gets tokens as they become
-    /// durable (see [`Complete`]). Blocks.
+    /// Loads the state stored on `disk`, replays the journal and starts the engine's threads. `complete` is
+    /// called with each token once its records are durable; see [`Complete`]. Blocks on disk I/O.
     pub(crate) fn open(
         disk: Disk,
         limits: Limits,
@@ -34,8 +34,8 @@ impl<T: Send + 'static> Engine<T> {
         Ok(engine)
     }
 
-    /// As [`open`](Self::open), but without threads: nothing becomes durable but by [`step_journal`](Self::step_journal),
-    /// and nothing is flushed but by [`flush_now`](Self::flush_now).
+    /// Opens the engine like [`open`](Self::open), but starts no threads. Records become durable only through
+    /// [`step_journal`](Self::step_journal), and are flushed only through [`flush_now`](Self::flush_now).
     pub(crate) fn open_stepped(
         disk: Disk,
         limits: Limits,
@@ -53,8 +53,8 @@ impl<T: Send + 'static> Engine<T> {
         stepped: bool,
     ) -> Result<Arc<Engine<T>>, OpenError> {
         let room = Arc::new(Semaphore::new(limits.write_cache_bytes));
-        // Before any file is written there.
-        let presence = Presence::open(&disk);
+        // Record the identity of each directory before any file is written to it.
+        let presence = DirMonitor::open(&disk);
         let dirs = Dirs::open(&*disk.storage, &disk.ledger_dirs);
         let mut loader = Loader::new(&disk, &dirs, limits, room.clone());
         let from = loader.load_checkpoint()?;
@@ -66,10 +66,11 @@ impl<T: Send + 'static> Engine<T> {
             &mut |sequence, record| loader.apply(sequence, record),
         )?;
         for damage in &replayed.damage {
-            tracing::error!(%damage, "the journal is damaged; going on read-only, and nothing is called absent");
+            tracing::error!(%damage, "the journal is damaged; starting read-only, and reads of missing entries return an error \
+                 instead of 'no such entry'");
         }
         loader.state.incomplete |= !replayed.damage.is_empty();
-        loader.settle_unnamed()?;
+        loader.handle_unlisted_logs()?;
         let Loader { mut state, covered, checkpointer, pending, .. } = loader;
         let is_stuck = pending.is_some();
         if state.incomplete {
@@ -98,19 +99,21 @@ impl<T: Send + 'static> Engine<T> {
             journal,
             room,
             reads: Arc::new(ReadCache::new(limits.read_cache_bytes)),
-            flush: FlushSignal::new(Progress::new(covered, checkpointer, pending)),
+            flush: FlushSignal::new(FlushProgress::new(covered, checkpointer, pending)),
             failed,
             metrics,
             mode,
             findings: Findings::default(),
         });
         if engine.lock().incomplete {
-            // The next flush may free the segments that prove the damage.
+            // Persist the `incomplete` flag immediately, because the next flush may free the segments that
+            // show the damage.
             engine.write_checkpoint(&mut engine.flush.hold())?;
         }
         engine.check_space();
         if is_stuck {
-            // The file system may claim to have space; the next look at it tries again.
+            // The flush failed for lack of space even if the file system reports free space. The next
+            // free-space check retries the flush.
             engine.found_no_space();
         }
         Ok(engine)
@@ -134,7 +137,8 @@ impl State {
         }
     }
 
-    /// Adds a log during the start, when no other thread needs the state: it may read other logs.
+    /// Adds an entry log to the index during startup. This may read other logs from disk, which is acceptable
+    /// because no other thread uses the state yet.
     pub(super) fn add_log(&mut self, open: OpenLog, runs: &[Run]) {
         let log = open.log.clone();
         self.logs.insert(log.id, open);
@@ -142,7 +146,7 @@ impl State {
         self.ledgers.add_runs(&log, runs, &offsets);
     }
 
-    /// The logs' rows in a checkpoint.
+    /// Returns the checkpoint rows of all entry logs, including damaged ones, sorted by id.
     pub(super) fn log_rows(&self) -> Vec<LogRow> {
         let mut rows: Vec<LogRow> =
             self.logs.values().map(|open| open.row()).chain(self.damaged_logs.iter().copied()).collect();

@@ -1,5 +1,6 @@
-//! Checks that the data directories are still those that were opened. When one is deleted, unmounted or replaced under
-//! a running bookie, writes to open files still succeed, and no restart finds them.
+//! Checks that the data directories are still the ones that the bookie opened. If a directory is deleted,
+//! unmounted or replaced while the bookie runs, writes to open files still succeed, but a restart would not
+//! find the data.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,12 +12,12 @@ use super::{Disk, Engine};
 use crate::error::FatalError;
 use crate::{files, identity};
 
-/// One directory as it was when it was opened.
-struct Known {
+/// The identity of a data directory at the time it was opened.
+struct DirIdentity {
     path: PathBuf,
-    /// `None`: it could not be read, and is lost already.
+    /// The directory's file system id, or `None` if the directory was already unreadable at startup.
     id: Option<FileId>,
-    /// The directory's identity stamp; `None` where there is none.
+    /// The directory's identity file, or `None` if it has none.
     stamp: Option<Stamp>,
 }
 
@@ -26,51 +27,53 @@ struct Stamp {
     content: Vec<u8>,
 }
 
-/// All of them: the journal's first, then those of the ledgers.
-pub(super) struct Presence {
+/// The startup identities of all data directories: the journal directory first, then the ledger directories.
+pub(super) struct DirMonitor {
     storage: Arc<dyn Storage>,
-    dirs: Vec<Known>,
+    dirs: Vec<DirIdentity>,
 }
 
-impl Presence {
-    /// Blocks.
+impl DirMonitor {
+    /// Records the current identity of each data directory. Blocks on disk I/O.
     pub(super) fn open(disk: &Disk) -> Self {
         let storage = disk.storage.clone();
         let dirs = identity::data_dirs(&disk.journal_dir, &disk.ledger_dirs);
         let known = dirs.into_iter().map(|dir| {
             let stamp = Stamp::read(&*storage, dir.path.join(&dir.stamp)).ok();
-            Known { id: storage.identity(&dir.path).ok(), path: dir.path, stamp }
+            DirIdentity { id: storage.identity(&dir.path).ok(), path: dir.path, stamp }
         });
         let dirs = known.collect();
-        Presence { storage, dirs }
+        DirMonitor { storage, dirs }
     }
 
-    /// What is wrong with the journal's directory; `None` when it is the one that was opened, or that cannot be told.
-    /// Blocks.
+    /// Returns a description of how the journal directory has changed since startup, or `None` if it is
+    /// unchanged or cannot be checked. Blocks on disk I/O.
     pub(super) fn lost_journal(&self) -> Option<&'static str> {
         self.lost(&self.dirs[0])
     }
 
-    /// The same of ledger directory `dir`.
+    /// Returns a description of how ledger directory `dir` has changed since startup, or `None` if it is
+    /// unchanged or cannot be checked.
     pub(super) fn lost_ledgers(&self, dir: usize) -> Option<&'static str> {
         self.lost(&self.dirs[dir + 1])
     }
 
-    fn lost(&self, known: &Known) -> Option<&'static str> {
+    fn lost(&self, known: &DirIdentity) -> Option<&'static str> {
         let id = known.id?;
         match self.storage.identity(&known.path) {
-            Ok(now) if now != id => return Some("is not the one that was opened"),
-            Err(error) if is_gone(&error) => return Some("is gone"),
-            // The next write finds out about a failing disk.
+            Ok(now) if now != id => return Some("was replaced by another directory"),
+            Err(error) if is_gone(&error) => return Some("no longer exists"),
+            // Other errors are ignored here, because the next write detects a failing disk.
             _ => {}
         }
         let stamp = known.stamp.as_ref()?;
         match self.storage.identity(&stamp.path) {
             Ok(now) if now == stamp.id => None,
-            // It may have been restored from a copy.
+            // The identity file was replaced. It may have been restored from a backup, so compare its
+            // content.
             Ok(_) => {
                 let now = Stamp::read(&*self.storage, stamp.path.clone()).ok()?;
-                (now.content != stamp.content).then_some("belongs to another bookie now")
+                (now.content != stamp.content).then_some("now belongs to another bookie")
             }
             Err(error) => is_gone(&error).then_some("was emptied"),
         }
@@ -91,12 +94,13 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// Checks the data directories. Without the journal's, or without any for ledgers, the bookie has failed; without
-    /// one of several it goes on. Blocks.
+    /// Checks that the data directories still exist. Losing the journal directory or the last ledger
+    /// directory is fatal. If one of several ledger directories is lost, the bookie continues without it.
+    /// Blocks on disk I/O.
     pub(crate) fn check_dirs(&self) {
         let journal_problem = self.presence.lost_journal().or_else(|| {
-            let cut = self.journal.files.has_lost_some();
-            cut.then_some("has lost files of the journal")
+            let cut = self.journal.files.has_missing_segment();
+            cut.then_some("is missing journal files")
         });
         if let Some(problem) = journal_problem {
             self.fail(FatalError::DirectoryLost { dir: self.disk.journal_dir.clone(), problem });
@@ -111,10 +115,10 @@ impl<T: Send + 'static> Engine<T> {
             }
             tracing::error!(
                 dir = %path.display(),
-                "a ledger directory {problem}: going on without it; its entries must come from other bookies. Bring it back, \
-                 or mount its volume, and restart the bookie"
+                "a ledger directory {problem}; continuing without it, so its entries must be read from \
+                 other bookies; restore the directory or mount its volume, then restart the bookie"
             );
-            self.dirs.lose(dir);
+            self.dirs.mark_lost(dir);
         }
     }
 }

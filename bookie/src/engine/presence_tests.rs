@@ -1,4 +1,5 @@
-//! Data directories that are deleted or replaced under a running bookie, whose open files still take writes.
+//! Tests data directories that are deleted or replaced while the bookie runs and its open files still accept
+//! writes.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +20,7 @@ struct Running {
     home: tempfile::TempDir,
 }
 
-/// A bookie in real directories, those for ledgers being so many.
+/// Opens an engine in real temporary directories, with `ledger_dirs` ledger directories.
 fn open(ledger_dirs: usize) -> Running {
     let home = tempfile::tempdir().unwrap();
     let paths = DIRS.map(|dir| home.path().join(dir));
@@ -45,7 +46,7 @@ fn open(ledger_dirs: usize) -> Running {
 }
 
 impl Running {
-    /// Whether an entry is acknowledged.
+    /// Adds an entry and returns whether it is acknowledged.
     fn stores(&self, entry: u64) -> bool {
         let room = self.engine.room.clone().try_acquire_many_owned(1000).ok();
         let mut turn = self.engine.turn();
@@ -63,12 +64,12 @@ impl Running {
     }
 }
 
-/// What may become of a directory.
-type End = fn(&Path);
+/// A function that deletes or replaces a directory.
+type Removal = fn(&Path);
 
-const ENDS: [(&str, End); 4] = [
+const REMOVALS: [(&str, Removal); 4] = [
     ("deleted", |dir| fs::remove_dir_all(dir).unwrap()),
-    ("moved away, and an empty one there, as where a volume was mounted", |dir| {
+    ("replaced by an empty directory, as when a volume is unmounted", |dir| {
         fs::rename(dir, dir.with_extension("old")).unwrap();
         fs::create_dir(dir).unwrap();
     }),
@@ -88,7 +89,7 @@ const ENDS: [(&str, End); 4] = [
 
 #[test]
 fn nothing_is_acknowledged_into_a_directory_that_no_restart_would_find() {
-    for (what, end) in ENDS {
+    for (what, end) in REMOVALS {
         for (dir, name) in DIRS.iter().enumerate().take(2) {
             let running = open(1);
             assert!(running.stores(0));
@@ -97,21 +98,21 @@ fn nothing_is_acknowledged_into_a_directory_that_no_restart_would_find() {
             end(&running.dir(dir));
             running.engine.check_dirs();
             let failure = running.failure().unwrap_or_else(|| panic!("{name} {what}"));
-            assert!(failure.contains(name) && failure.contains("bring back the directory"), "{failure}");
+            assert!(failure.contains(name) && failure.contains("restore the directory"), "{failure}");
             assert!(!running.stores(1), "{name} {what}");
         }
     }
 }
 
 #[test]
-fn one_of_several_ledger_directories_is_done_without() {
-    for (what, end) in ENDS {
+fn the_bookie_continues_without_one_of_several_ledger_directories() {
+    for (what, end) in REMOVALS {
         let running = open(2);
         assert!(running.stores(0));
         end(&running.dir(2));
-        // A flush may come before the look.
-        for looks in [false, true] {
-            if looks {
+        // A flush may run before the directory check.
+        for checks in [false, true] {
+            if checks {
                 running.engine.check_dirs();
             }
             assert!(running.stores(1) && running.engine.flush_now().unwrap());

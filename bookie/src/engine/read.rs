@@ -1,4 +1,4 @@
-//! Finds entries, and reads those that only a log holds.
+//! Looks up entries, and reads from entry logs the entries that are not in the write cache.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,63 +7,66 @@ use bytes::{Buf, Bytes};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::State;
-use crate::cache::{Buffers, Key};
+use crate::cache::{BufferPool, Key};
 use crate::entry_log::{Extent, Log, Unreadable};
 use crate::index::Ledger;
 
-/// What the engine knows about an entry.
+/// The result of looking up an entry in the engine.
 #[derive(Clone)]
 pub(crate) enum Lookup {
-    /// The entry's body, from the write cache.
-    Here(Bytes),
-    OnDisk(Place),
-    /// The ledger is known, and the entry is not here for certain.
+    /// The entry is in the write cache, and this is its body.
+    Cached(Bytes),
+    OnDisk(EntryLocation),
+    /// The bookie has the ledger but definitely does not have the entry.
     NoEntry,
-    /// The ledger is not here for certain.
+    /// The bookie definitely does not have the ledger.
     NoLedger,
-    /// A damaged log may or may not hold it.
+    /// The entry was not found, but it may have been in a damaged entry log or journal.
     Unknown,
 }
 
-/// Where an entry lies.
+/// The location of an entry in an entry log.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct EntryLocation {
     pub(super) log: Arc<Log>,
     pub(super) slot_at: u64,
-    /// Entries from this one on that lie one after the other.
+    /// Number of consecutive entries, starting with this one, that are stored contiguously.
     pub(super) stretch: u64,
     pub(super) ledger: LedgerId,
     pub(super) entry: EntryId,
 }
 
-impl Place {
+impl EntryLocation {
     pub(crate) fn entry(&self) -> EntryId {
         self.entry
     }
 
-    /// The first entry after this one that must be looked up again.
+    /// Returns the id of the first entry after this contiguous range. That entry needs a new lookup.
     pub(crate) fn stretch_end(&self) -> EntryId {
         EntryId(self.entry.0.saturating_add(self.stretch))
     }
 
-    /// How the read cache names a span from here on.
+    /// Returns the read cache key of a span that starts at this entry.
     pub(super) fn key(&self) -> Key {
         Key { ledger: self.ledger, log: self.log.id, first: self.entry }
     }
 
-    /// Reads this entry and at most `count - 1` that follow it without a gap, within `max_bytes` together (the first is
-    /// always read); at least one, or the error about the first. Past the read cache. Blocks.
+    /// Reads up to `count` consecutive entries starting with this one, within `max_bytes` in total, bypassing
+    /// the read cache. The first entry is read regardless of its size, and an error is returned if it is
+    /// unreadable. Blocks on disk I/O.
     pub(crate) fn read(&self, count: u64, max_bytes: usize) -> Result<Vec<Bytes>, Unreadable> {
         self.load(&self.extent(count, max_bytes)?, &Arc::default())
     }
 
-    /// Where this entry lies, and at most `count - 1` that follow it without a gap, within `max_bytes` together. Blocks.
+    /// Returns the file extent of up to `count` consecutive entries starting with this one, within
+    /// `max_bytes` in total. Blocks on disk I/O.
     pub(super) fn extent(&self, count: u64, max_bytes: usize) -> Result<Extent, Unreadable> {
         self.log.extent(self.slot_at, count.min(self.stretch), max_bytes)
     }
 
-    /// Reads the entries of an extent of this place, at least one, or the error about the first. Blocks.
-    pub(super) fn load(&self, extent: &Extent, buffers: &Arc<Buffers>) -> Result<Vec<Bytes>, Unreadable> {
+    /// Reads the entries in `extent`, stopping before the first damaged entry. Returns an error if the first
+    /// entry is unreadable. Blocks on disk I/O.
+    pub(super) fn load(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> Result<Vec<Bytes>, Unreadable> {
         let mut bodies = self.log.load(extent, buffers)?;
         let sound = bodies.iter().zip(self.entry.0..);
         let sound = sound.take_while(|(body, entry)| is_entry(body, self.ledger, EntryId(*entry))).count();
@@ -75,24 +78,29 @@ impl Place {
     }
 }
 
-/// Whether a body names this entry, as every body does in its first 16 bytes.
+/// Returns whether `body` starts with this ledger id and entry id, which every entry body has in its first 16
+/// bytes.
 pub(crate) fn is_entry(mut body: &[u8], ledger: LedgerId, entry: EntryId) -> bool {
     body.try_get_u64() == Ok(ledger.0) && body.try_get_u64() == Ok(entry.0)
 }
 
 impl State {
     pub(super) fn lookup(&self, ledger: LedgerId, entry: Option<EntryId>) -> Lookup {
-        let unless_damaged = |absent| if self.misses_something() { Lookup::Unknown } else { absent };
+        let unless_damaged = |absent| if self.may_have_lost_entries() { Lookup::Unknown } else { absent };
         let known = match self.ledgers.get(ledger) {
             Some(known) if known.deleted_ms().is_none() => known,
-            // A client that reads the last entry asks whether the ledger id is in use. It is: adds are refused.
+            // A client reads the last entry to check whether a ledger id is in use. The id of a deleted
+            // ledger counts as in use, because adds to it are rejected.
             Some(_) if entry.is_none() => return unless_damaged(Lookup::NoEntry),
             _ => return unless_damaged(Lookup::NoLedger),
         };
         let Some(entry) = entry.or(known.last_entry()) else { return unless_damaged(Lookup::NoEntry) };
         if let Some(body) = self.cache.get(ledger, entry) {
-            assert!(is_entry(body, ledger, entry), "the cached entry is the one asked for");
-            return Lookup::Here(body.clone());
+            assert!(
+                is_entry(body, ledger, entry),
+                "the write cache must return the entry that was requested"
+            );
+            return Lookup::Cached(body.clone());
         }
         match self.place(known, ledger, entry) {
             Some(place) => Lookup::OnDisk(place),
@@ -100,21 +108,27 @@ impl State {
         }
     }
 
-    /// Whether an entry that is not found may have been stored all the same.
-    fn misses_something(&self) -> bool {
+    /// Returns whether data may have been lost, so that an entry that is not found cannot be reported as
+    /// absent.
+    fn may_have_lost_entries(&self) -> bool {
         let incomplete_log = || self.incomplete_logs.iter().any(|log| self.logs.contains_key(log));
         self.incomplete || !self.damaged_logs.is_empty() || incomplete_log()
     }
 
-    fn place(&self, known: &Ledger, ledger: LedgerId, entry: EntryId) -> Option<Place> {
+    fn place(&self, known: &Ledger, ledger: LedgerId, entry: EntryId) -> Option<EntryLocation> {
         let part = known.runs().find(entry)?;
-        let log = self.logs.get(&part.log()).expect("a log is open as long as a part names it").log.clone();
+        let log = self
+            .logs
+            .get(&part.log())
+            .expect("an entry log stays open while the index refers to it")
+            .log
+            .clone();
         let slot_at = log.slot_at(part.slot_of(entry));
-        Some(Place { log, slot_at, stretch: part.last().0 - entry.0 + 1, ledger, entry })
+        Some(EntryLocation { log, slot_at, stretch: part.last().0 - entry.0 + 1, ledger, entry })
     }
 
     pub(super) fn entries(&self, ledger: LedgerId) -> Result<Vec<EntryId>, Lookup> {
-        if self.misses_something() {
+        if self.may_have_lost_entries() {
             return Err(Lookup::Unknown);
         }
         let known = self.ledgers.get(ledger).ok_or(Lookup::NoLedger)?;

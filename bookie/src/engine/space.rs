@@ -1,71 +1,77 @@
-//! Watches the free space: the bookie goes read-only before a disk is full, and comes back by itself.
+//! Monitors free disk space. The bookie becomes read-only before a disk is full, and becomes writable again
+//! automatically when space is freed.
 
 use std::io;
 use std::path::Path;
 
 use magnetar_common::storage::Space;
 
-use super::dirs::recovered;
+use super::dirs::recovery_threshold;
 use super::{Engine, ReadOnlyReason, State};
 
-/// Below this part of the reserve recovery adds are refused too: the rest is for compaction and checkpoints.
-const EXHAUSTED_PART: u64 = 4;
+/// Recovery adds are rejected too when free space falls below the reserve divided by this number. The
+/// remaining space is kept for compaction and checkpoints.
+const EXHAUSTED_DIVISOR: u64 = 4;
 
-/// The reserve is at most this part of a disk, so that small disks can be used at all.
-const RESERVE_PART_MAX: u64 = 10;
+/// The reserve is capped at the disk size divided by this number, so that small disks remain usable.
+const RESERVE_DISK_DIVISOR: u64 = 10;
 
-/// The rest of the segment being written, and the next one.
+/// Number of journal segments for which space is reserved: the rest of the active segment, and the next
+/// segment.
 const RESERVED_SEGMENTS: u64 = 2;
 
-/// The journal's space is reserved when the free space falls below this many times the reserve and that space: at 2.5
-/// GiB with the defaults, seconds before a fast disk is full.
+/// Journal space is reserved once free space falls below this multiple of the sum of the reserve and the
+/// reserved segments. With the defaults that is 2.5 GiB, which a fast disk fills in seconds.
 const RESERVE_AHEAD: u64 = 4;
 
-/// One look at a disk.
+/// The result of one free-space check of a disk.
 #[derive(Clone, Copy)]
-struct Look {
+struct DiskSpace {
     free: u64,
     reserve: u64,
 }
 
-impl Look {
-    /// Bytes above the reserve.
+impl DiskSpace {
+    /// Returns the number of free bytes above the reserve.
     fn spare(&self) -> u64 {
         self.free.saturating_sub(self.reserve)
     }
 
     fn is_low(&self, was_low: bool) -> bool {
-        self.free < if was_low { recovered(self.reserve) } else { self.reserve }
+        self.free < if was_low { recovery_threshold(self.reserve) } else { self.reserve }
     }
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// Looks at the free space of every disk and sets the mode accordingly. A disk whose space cannot be read keeps
-    /// what was known of it. Blocks.
+    /// Checks the free space of every disk and updates the read-only mode accordingly. A disk whose free
+    /// space cannot be read keeps its previous state. Blocks on disk I/O.
     pub(crate) fn check_space(&self) {
         let was_low = self.mode.borrow().reasons().any(|reason| reason == ReadOnlyReason::LowSpace);
-        let mut dirs: Vec<Look> = Vec::new();
+        let mut dirs: Vec<DiskSpace> = Vec::new();
         for dir in self.dirs.usable() {
-            let Some(look) = self.look(self.dirs.path(dir)) else { continue };
-            self.dirs.set_free(dir, look.free, look.reserve);
-            dirs.push(look);
+            let Some(disk_space) = self.disk_space(self.dirs.path(dir)) else { continue };
+            self.dirs.set_free(dir, disk_space.free, disk_space.reserve);
+            dirs.push(disk_space);
         }
-        let journal = self.look(&self.disk.journal_dir);
-        if let Some(look) = journal {
-            self.keep_journal_going(look);
+        let journal = self.disk_space(&self.disk.journal_dir);
+        if let Some(disk_space) = journal {
+            self.reserve_journal_space(disk_space);
         }
-        // A journal that waits for space is low whatever the disk says: a quota may apply.
+        // A journal that is waiting for space counts as low regardless of the reported free space, because a
+        // quota may apply.
         let journal_waits = self.journal.queue.is_short_of_space();
-        let journal_low = journal_waits || journal.map_or(was_low, |look| look.is_low(was_low));
+        let journal_low = journal_waits || journal.map_or(was_low, |disk_space| disk_space.is_low(was_low));
         let (_, _, with_space) = self.dirs.counts();
-        let best = dirs.iter().max_by_key(|look| look.spare()).copied();
+        let best = dirs.iter().max_by_key(|disk_space| disk_space.spare()).copied();
         let disks = || journal.iter().chain(&best);
-        let exhausted = journal_waits || disks().any(|look| look.free < look.reserve / EXHAUSTED_PART);
-        // An entry goes to the journal and to a log, which may lie on the same disk.
-        let credit = disks().map(|look| look.spare() / 2).min();
+        let exhausted = journal_waits
+            || disks().any(|disk_space| disk_space.free < disk_space.reserve / EXHAUSTED_DIVISOR);
+        // Halve the spare space, because each entry is written to both the journal and an entry log, which
+        // may be on the same disk.
+        let credit = disks().map(|disk_space| disk_space.spare() / 2).min();
         self.lock().space_credit = credit.unwrap_or(u64::MAX);
         if journal_low {
-            self.journal.files.give_back_spares();
+            self.journal.files.remove_excess_spares();
         }
         self.set_low_space(journal_low || with_space == 0, exhausted);
         if with_space > 0 && self.flush.is_stuck() {
@@ -73,39 +79,43 @@ impl<T: Send + 'static> Engine<T> {
         }
     }
 
-    /// While there is still some space, reserves what the journal needs to make durable all that the write cache can
-    /// hold: other programs may fill the disk faster than the bookie goes read-only. With much free space nothing is
-    /// reserved, so that a young journal is small.
-    fn keep_journal_going(&self, look: Look) {
+    /// Reserves journal space when the disk is getting full, so that the journal can persist everything that
+    /// the write cache can hold. This is needed because other programs may fill the disk faster than the
+    /// bookie can become read-only. Nothing is reserved while there is plenty of free space, so that a new
+    /// journal stays small.
+    fn reserve_journal_space(&self, disk_space: DiskSpace) {
         let ahead = RESERVED_SEGMENTS * self.limits.segment_bytes;
-        let is_near = look.free < RESERVE_AHEAD * (look.reserve + ahead);
+        let is_near = disk_space.free < RESERVE_AHEAD * (disk_space.reserve + ahead);
         if is_near
-            && look.free >= 2 * ahead
+            && disk_space.free >= 2 * ahead
             && let Err(error) = self.journal.files.reserve()
         {
-            tracing::warn!(%error, "cannot reserve space for the journal");
+            tracing::warn!(%error, "could not reserve disk space for the journal; retrying at the next free-space check");
         }
     }
 
-    fn look(&self, path: &Path) -> Option<Look> {
+    fn disk_space(&self, path: &Path) -> Option<DiskSpace> {
         match self.disk.storage.space(path) {
             Ok(Space { free, total }) => {
-                let reserve = self.limits.free_bytes_min.min(total / RESERVE_PART_MAX);
-                Some(Look { free, reserve })
+                let reserve = self.limits.free_bytes_min.min(total / RESERVE_DISK_DIVISOR);
+                Some(DiskSpace { free, reserve })
             }
             Err(error) => {
-                tracing::warn!(dir = %path.display(), %error, "cannot read the free space");
+                tracing::warn!(dir = %path.display(), %error, "could not read the free space of a data directory; keeping its previous state until \
+                     the next check");
                 None
             }
         }
     }
 
-    /// Goes read-only after a write found no space: recovery adds are refused too, until the next look at the disks.
+    /// Makes the bookie read-only after a write failed for lack of space. Recovery adds are rejected too
+    /// until the next free-space check.
     pub(super) fn found_no_space(&self) {
         self.set_low_space(true, true);
     }
 
-    /// Counts accepted bytes. Until the next look at the disks no more is accepted than was spare at the last one.
+    /// Charges accepted bytes against the space that was spare at the last free-space check. Makes the bookie
+    /// read-only when that space is used up.
     pub(super) fn spend_space(&self, state: &mut State, bytes: u64) {
         state.space_credit = state.space_credit.saturating_sub(bytes);
         if state.space_credit == 0 {
@@ -121,7 +131,8 @@ impl<T: Send + 'static> Engine<T> {
         self.change_mode(&mut state, mode);
     }
 
-    /// Free and total bytes of the ledger directories that can be used. Blocks.
+    /// Returns the free bytes and the total bytes, summed over the usable ledger directories. Blocks on disk
+    /// I/O.
     pub(crate) fn space(&self) -> io::Result<(u64, u64)> {
         let mut sum = (0, 0);
         for dir in self.dirs.usable() {

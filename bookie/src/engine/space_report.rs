@@ -1,4 +1,5 @@
-//! Accounts for the bytes of the data directories: every file, and every byte of an entry log, counts for one purpose.
+//! Reports the disk usage of the data directories. Every file, and every byte of an entry log, is counted in
+//! exactly one category.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -12,62 +13,66 @@ use crate::entry_log::format;
 use crate::index::{Ledger, Part};
 use crate::journal::segment;
 
-/// Bytes by what they are for; together they are what the file system counts for the files. Taken while the bookie
-/// works, so that a log written meanwhile may be seen in part.
+/// Disk usage by category. The categories add up to the space that the file system has allocated for the
+/// files. The report is collected while the bookie runs, so an entry log that is being written may be counted
+/// only in part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpaceReport {
-    /// Records of entries that can be read.
+    /// Bytes in the records of live entries.
     pub live_bytes: u64,
-    /// Records of entries that were deleted or written again, with their slots and index rows: what rewriting gives back.
+    /// Bytes in the records, slots and index rows of deleted or overwritten entries. Compaction can reclaim
+    /// this space.
     pub dead_bytes: u64,
-    /// Headers, footers, and the slots and index rows of live entries.
+    /// Bytes in entry log headers and footers, and in the slots and index rows of live entries.
     pub index_bytes: u64,
-    /// Logs that the checkpoint names and that cannot be opened.
+    /// Bytes in entry logs that the checkpoint lists but that cannot be opened.
     pub unreadable_log_bytes: u64,
-    /// Logs that are being written, or that a crash left: the next start removes those.
+    /// Bytes in entry logs that are being written or that a crash left behind. The next start removes the
+    /// leftover logs.
     pub unnamed_log_bytes: u64,
-    /// Journal segments that a restart would read.
+    /// Bytes in journal segments that a restart would replay.
     pub journal_live_bytes: u64,
-    /// Journal segments kept to be written again.
+    /// Bytes in spare journal segments that are kept for reuse.
     pub journal_free_bytes: u64,
-    /// The checkpoint.
+    /// Bytes in checkpoint files.
     pub checkpoint_bytes: u64,
-    /// Stamps and locks.
+    /// Bytes in identity files and lock files.
     pub identity_bytes: u64,
-    /// What the file system adds to whole entry logs by its unit of allocation; negative where it saves.
+    /// The allocated size of the entry logs minus their length, caused by the file system's block size.
+    /// Negative if the file system saves space, for example by compression.
     pub rounding_bytes: i64,
-    /// Ascending by log.
+    /// The usage of each entry log, sorted by log id.
     pub logs: Vec<LogReport>,
-    /// Largest first.
+    /// The usage of each ledger, largest first.
     pub ledgers: Vec<LedgerReport>,
 }
 
-/// One entry log; the three parts are its length.
+/// Disk usage of one entry log. The three byte counts add up to the file's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogReport {
-    /// Its number.
+    /// The id of the entry log.
     pub log: u64,
-    /// As in [`SpaceReport`].
+    /// Bytes in the records of live entries.
     pub live_bytes: u64,
-    /// As in [`SpaceReport`].
+    /// Bytes in the records, slots and index rows of deleted or overwritten entries.
     pub dead_bytes: u64,
-    /// As in [`SpaceReport`].
+    /// Bytes in the header and footer, and in the slots and index rows of live entries.
     pub index_bytes: u64,
 }
 
-/// One ledger's entries in logs.
+/// Disk usage of one ledger's entries in entry logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LedgerReport {
-    /// The ledger.
+    /// The id of the ledger.
     pub ledger: LedgerId,
-    /// Records of its entries.
+    /// Bytes in the records of the ledger's entries.
     pub live_bytes: u64,
-    /// How many they are.
+    /// Number of the ledger's entries in entry logs.
     pub entries: u64,
 }
 
 impl SpaceReport {
-    /// The sum of all parts.
+    /// Returns the sum of all categories.
     pub fn total_bytes(&self) -> u64 {
         let counted = self.live_bytes
             + self.dead_bytes
@@ -83,7 +88,8 @@ impl SpaceReport {
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// Accounts for every file of the data directories. Blocks; reads no entries.
+    /// Returns the disk usage of every file in the data directories. Reads no entries, but blocks on disk
+    /// I/O.
     pub(crate) fn explain(&self) -> io::Result<SpaceReport> {
         let mut report = SpaceReport { ledgers: self.explain_ledgers(), ..SpaceReport::default() };
         let (mut logs, unreadable) = self.explain_logs();
@@ -97,7 +103,7 @@ impl<T: Send + 'static> Engine<T> {
                         None if unreadable.contains(&log) => report.unreadable_log_bytes += allocated,
                         None => report.unnamed_log_bytes += allocated,
                     },
-                    None => *report.place_of(&name) += allocated,
+                    None => *report.counter_for(&name) += allocated,
                 }
             }
         }
@@ -105,7 +111,7 @@ impl<T: Send + 'static> Engine<T> {
         Ok(report)
     }
 
-    /// What a file takes; `None` when it has gone, or is a directory.
+    /// Returns the allocated size of a file, or `None` if the path does not exist or is a directory.
     fn measure(&self, path: &Path) -> io::Result<Option<u64>> {
         let file = match self.disk.storage.open(path) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => {
@@ -116,11 +122,11 @@ impl<T: Send + 'static> Engine<T> {
         Ok(Some(file.allocated_bytes()?))
     }
 
-    /// The logs that are open, and the ids of those that could not be.
+    /// Returns the usage of each open entry log, and the ids of the logs that could not be opened.
     fn explain_logs(&self) -> (HashMap<u64, LogReport>, BTreeSet<u64>) {
         let state = self.lock();
         let logs = state.logs.values().map(|open| {
-            let (log, live_bytes) = (open.log.id, state.ledgers.use_of(open.log.id).bytes);
+            let (log, live_bytes) = (open.log.id, state.ledgers.usage_of(open.log.id).bytes);
             let dead_bytes = state.log_space(&open.log).dead;
             let index_bytes = open.log.bytes.saturating_sub(live_bytes + dead_bytes);
             (log, LogReport { log, live_bytes, dead_bytes, index_bytes })
@@ -154,8 +160,8 @@ impl SpaceReport {
         self.logs.push(log);
     }
 
-    /// What a file that is no sealed log is for.
-    fn place_of(&mut self, name: &str) -> &mut u64 {
+    /// Returns the counter to which a file's size is added, for any file other than a sealed entry log.
+    fn counter_for(&mut self, name: &str) -> &mut u64 {
         if format::is_temporary_name(name) {
             &mut self.unnamed_log_bytes
         } else if segment::parse_file_name(name).is_some() {

@@ -1,4 +1,4 @@
-//! The sum of what is explained against what the file system counts.
+//! Tests that the disk usage report adds up to the space that the file system has allocated.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,7 +12,7 @@ use super::space_report::LedgerReport;
 use crate::entry_log::format::ENTRY_HEADER_BYTES;
 use crate::testing::{BODY_BYTES, Store};
 
-/// Blocks of all files below a directory, as `du` counts them.
+/// Returns the allocated size of the files in a directory, as `du` counts it.
 fn allocated(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.map(|path| fs::metadata(&path).unwrap().blocks() * 512).sum()

@@ -1,4 +1,5 @@
-//! Disks that are full, and directories that are lost: what was accepted stays, what cannot be kept is refused.
+//! Tests full disks and lost directories. Accepted entries must survive, and entries that cannot be stored
+//! must be rejected.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -22,7 +23,7 @@ fn storage() -> MemoryStorage {
     for dir in DIRS {
         storage.create_dir_all(Path::new(dir)).unwrap();
     }
-    // What others keep on the disk: the reserve is a small part of the whole.
+    // Other programs use part of the disk, so that the reserve is a small fraction of the total size.
     storage.create_dir_all(Path::new("/others")).unwrap();
     storage.create(Path::new("/others/data")).unwrap().allocate(16 * RESERVE).unwrap();
     storage
@@ -50,7 +51,7 @@ fn open(storage: &MemoryStorage, ledger_dirs: &[&str]) -> Running {
 }
 
 impl Running {
-    fn try_add(&self, add: Add) -> Result<(), Refused> {
+    fn try_add(&self, add: Add) -> Result<(), WriteRejected> {
         let room = self.engine.room.clone().try_acquire_many_owned(1000).ok();
         let mut turn = self.engine.turn();
         let result = turn.add(add);
@@ -63,7 +64,7 @@ impl Running {
         entries.into_iter().for_each(|entry| self.try_add(add(ledger, entry)).unwrap());
     }
 
-    fn fence(&self, ledger: u64) -> Result<bool, Refused> {
+    fn fence(&self, ledger: u64) -> Result<bool, WriteRejected> {
         let mut turn = self.engine.turn();
         let fenced = turn.fence(LedgerId(ledger), &KEY);
         turn.finish(None, Some(7));
@@ -73,7 +74,7 @@ impl Running {
 
     fn read(&self, ledger: u64, entry: u64) -> Option<bytes::Bytes> {
         match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-            Lookup::Here(body) => Some(body),
+            Lookup::Cached(body) => Some(body),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             _ => None,
         }
@@ -82,9 +83,9 @@ impl Running {
     fn holds(&self, ledger: u64, entries: impl IntoIterator<Item = u64>) {
         for entry in entries {
             let found = match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-                Lookup::Here(body) => body,
+                Lookup::Cached(body) => body,
                 Lookup::OnDisk(place) => place.read(1, 0).unwrap().remove(0),
-                _ => panic!("{ledger}:{entry} is gone"),
+                _ => panic!("entry {ledger}:{entry} was lost"),
             };
             assert_eq!(found, body(ledger, entry));
         }
@@ -96,31 +97,35 @@ fn recovery(ledger: u64, entry: u64) -> Add {
 }
 
 #[test]
-fn below_the_reserve_only_recovery_and_urgent_adds_are_taken_and_below_a_quarter_of_it_none() {
+fn low_space_accepts_only_recovery_and_high_priority_adds_and_exhausted_space_accepts_none() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
     running.add(1, [0]);
     storage.set_free(RESERVE - 1);
     running.engine.check_space();
-    assert_eq!(running.try_add(add(1, 1)), Err(Refused::ReadOnly));
+    assert_eq!(running.try_add(add(1, 1)), Err(WriteRejected::ReadOnly));
     assert_eq!(running.try_add(recovery(1, 1)), Ok(()));
-    assert_eq!(running.engine.turn().fence(LedgerId(1), &KEY), Ok(false), "fencing goes on");
+    assert_eq!(running.engine.turn().fence(LedgerId(1), &KEY), Ok(false), "fencing still works");
     let urgent = |entry| Add { high_priority: true, ..add(3, entry) };
-    assert_eq!(running.try_add(urgent(0)), Ok(()), "what frees space is stored");
+    assert_eq!(running.try_add(urgent(0)), Ok(()), "high-priority adds, which free space, are accepted");
     running.engine.set_read_only(ReadOnlyReason::Draining, true);
     assert_eq!(
         running.try_add(urgent(1)),
-        Err(Refused::ReadOnly),
-        "elsewhere, when this bookie is to be emptied"
+        Err(WriteRejected::ReadOnly),
+        "high-priority adds are rejected while the bookie is draining"
     );
     running.engine.set_read_only(ReadOnlyReason::Draining, false);
     storage.set_free(RESERVE / 8);
     running.engine.check_space();
-    assert_eq!(running.try_add(recovery(1, 2)), Err(Refused::ReadOnly));
-    assert_eq!(running.try_add(urgent(1)), Err(Refused::ReadOnly));
+    assert_eq!(running.try_add(recovery(1, 2)), Err(WriteRejected::ReadOnly));
+    assert_eq!(running.try_add(urgent(1)), Err(WriteRejected::ReadOnly));
     storage.set_free(RESERVE + RESERVE / 8);
     running.engine.check_space();
-    assert_eq!(running.try_add(add(2, 0)), Err(Refused::ReadOnly), "only with some space to spare");
+    assert_eq!(
+        running.try_add(add(2, 0)),
+        Err(WriteRejected::ReadOnly),
+        "the bookie becomes writable only above the recovery margin"
+    );
     storage.set_free(2 * RESERVE);
     running.engine.check_space();
     assert_eq!(running.try_add(add(2, 0)), Ok(()));
@@ -128,25 +133,25 @@ fn below_the_reserve_only_recovery_and_urgent_adds_are_taken_and_below_a_quarter
 }
 
 #[test]
-fn what_was_accepted_before_others_filled_the_disk_becomes_durable_and_the_bookie_lives_on() {
+fn accepted_entries_become_durable_when_another_program_fills_the_disk() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
     storage.set_free(3 * RESERVE);
     running.engine.check_space();
-    // From one look to the next, to the last byte.
+    // The disk fills up completely between two free-space checks.
     storage.set_free(0);
-    // More than the segment that is being written.
+    // These entries need more space than is left in the active segment.
     for entry in 0..300 {
         assert_eq!(running.try_add(Add { body: long(entry, 250), ..add(1, entry) }), Ok(()));
     }
     assert!(!running.engine.flush_now().unwrap());
-    assert_eq!(running.try_add(add(1, 300)), Err(Refused::ReadOnly));
-    assert_eq!(running.fence(2), Ok(false), "fencing goes on");
+    assert_eq!(running.try_add(add(1, 300)), Err(WriteRejected::ReadOnly));
+    assert_eq!(running.fence(2), Ok(false), "fencing still works");
     running.engine.check_space();
     assert!(running.engine.failure().borrow().is_none());
     running.holds_long(1, 0..300, 250);
 
-    // A start finds the disk as full, and serves; so does the one after it.
+    // The bookie restarts on the full disk and serves reads, repeatedly.
     let mut left = storage;
     for _ in 0..3 {
         left = left.crash(magnetar_common::storage::Unsynced::Lost);
@@ -165,13 +170,13 @@ fn what_was_accepted_before_others_filled_the_disk_becomes_durable_and_the_booki
 }
 
 #[test]
-fn a_journal_longer_than_the_cache_is_taken_up_without_space_and_flushed_when_there_is_some() {
+fn a_journal_longer_than_the_cache_is_replayed_on_a_full_disk_and_flushed_later() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
     running.add(1, 0..20);
     assert!(running.engine.flush_now().unwrap());
     running.engine.flush.stop();
-    // The cache takes a tenth of that.
+    // The write cache holds only a tenth of these entries.
     for entry in 20..3000 {
         let mut turn = running.engine.turn();
         turn.add(Add { body: long(entry, 4000), ..add(1, entry) }).unwrap();
@@ -180,11 +185,11 @@ fn a_journal_longer_than_the_cache_is_taken_up_without_space_and_flushed_when_th
     }
     running.engine.abandon();
     let left = storage.crash(magnetar_common::storage::Unsynced::Lost);
-    // For the next segment's header.
+    // Leave enough space for the header of the next segment.
     left.set_free(5000);
     let again = open(&left, &DIRS[1..]);
     assert!(again.engine.mode().borrow().is_exhausted());
-    assert_eq!(again.try_add(recovery(1, 5000)), Err(Refused::ReadOnly));
+    assert_eq!(again.try_add(recovery(1, 5000)), Err(WriteRejected::ReadOnly));
     again.holds(1, 0..20);
     again.holds_long(1, 20..3000, 4000);
     left.set_free(100 * RESERVE);
@@ -209,7 +214,7 @@ impl Running {
 }
 
 #[test]
-fn adds_stop_before_the_disk_is_full_even_if_nobody_looks_in_between() {
+fn adds_stop_before_the_disk_is_full_even_between_space_checks() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
     storage.set_free(RESERVE + 2_000);
@@ -229,9 +234,10 @@ fn a_flush_that_finds_the_disks_full_loses_nothing_and_goes_on_when_there_is_spa
     running.add(1, 0..5);
     storage.set_free(0);
     assert!(!running.engine.flush_now().unwrap());
-    assert_eq!(running.try_add(recovery(1, 5)), Err(Refused::ReadOnly));
+    assert_eq!(running.try_add(recovery(1, 5)), Err(WriteRejected::ReadOnly));
     running.holds(1, 0..5);
-    // What GC frees must be nameable while the flush is stuck, and nothing stuck may count as flushed.
+    // Garbage collection must be able to write a checkpoint while the flush is stuck, and that checkpoint
+    // must not cover the unflushed entries.
     storage.set_free(100 * RESERVE);
     assert!(running.engine.write_checkpoint(&mut running.engine.flush.hold()).unwrap());
     let again = open(&storage.crash(magnetar_common::storage::Unsynced::Lost), &DIRS[1..]);
@@ -247,19 +253,19 @@ fn a_flush_that_finds_the_disks_full_loses_nothing_and_goes_on_when_there_is_spa
 }
 
 #[tokio::test]
-async fn who_waits_for_room_is_refused_when_the_disks_are_full() {
+async fn an_add_waiting_for_the_write_cache_is_rejected_when_the_disks_are_full() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
     let all = running.engine.room(1 << 20).await;
     assert!(all.is_some());
-    running.add_without_room();
+    running.add_without_permit();
     storage.set_free(0);
     assert!(running.engine.room(1000).await.is_none());
 }
 
 impl Running {
-    /// Something for a flush to fail with.
-    fn add_without_room(&self) {
+    /// Adds an entry without a write cache permit, so that the next flush has something to write.
+    fn add_without_permit(&self) {
         let mut turn = self.engine.turn();
         turn.add(add(1, 0)).unwrap();
         turn.finish(None, Some(7));
@@ -268,10 +274,10 @@ impl Running {
 }
 
 #[test]
-fn a_ledger_directory_that_fails_is_given_up_and_its_entries_are_not_called_absent() {
+fn entries_of_a_failed_ledger_directory_are_not_reported_absent() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
-    // Logs take turns over the directories.
+    // Entry logs are assigned to the directories round-robin.
     for first in [0, 10] {
         running.add(1, first..first + 5);
         assert!(running.engine.flush_now().unwrap());
@@ -285,7 +291,7 @@ fn a_ledger_directory_that_fails_is_given_up_and_its_entries_are_not_called_abse
     running.holds(1, (0..5).chain(10..15).chain(20..25).chain(30..35).chain(40..45));
     running.engine.close().unwrap();
 
-    // The disk is taken out: its files are gone, the path too.
+    // Simulate removing the disk: both the files and the directory disappear.
     let other = MemoryStorage::new();
     copy(&storage, &other, &DIRS[..2]);
     let again = open(&other, &DIRS[1..]);
@@ -293,13 +299,17 @@ fn a_ledger_directory_that_fails_is_given_up_and_its_entries_are_not_called_abse
     again.holds(1, 20..25);
     again.holds(1, 30..35);
     let lost = (0..50).filter(|entry| matches!(lookup(*entry), Lookup::Unknown)).count();
-    assert_eq!(lost, 25 + 5, "the gaps and the one log that was there");
+    assert_eq!(
+        lost,
+        25 + 5,
+        "the unknown entries are the gaps and the entries of the log in the lost directory"
+    );
     again.add(1, 50..55);
     assert!(again.engine.flush_now().unwrap());
     again.holds(1, 50..55);
 }
 
-/// Copies directories as they are.
+/// Copies the files in `dirs` from one storage to another.
 fn copy(from: &MemoryStorage, to: &MemoryStorage, dirs: &[&str]) {
     for dir in dirs.iter().map(Path::new) {
         to.create_dir_all(dir).unwrap();
@@ -310,7 +320,8 @@ fn copy(from: &MemoryStorage, to: &MemoryStorage, dirs: &[&str]) {
     }
 }
 
-/// A journal that waits for space may wait for what a flush frees.
+/// A flush must not wait for a journal that is out of space, because the journal may need the space that the
+/// flush frees.
 #[test]
 fn a_flush_does_not_wait_for_a_journal_that_has_no_space() {
     let storage = storage();
@@ -334,8 +345,8 @@ fn a_flush_does_not_wait_for_a_journal_that_has_no_space() {
     while !running.engine.journal.queue.is_short_of_space() {
         std::thread::yield_now();
     }
-    assert_eq!((fence(1), fence(2)), (Err(Refused::NoSpace), Err(Refused::NoSpace)));
-    // Before, this never returned.
+    assert_eq!((fence(1), fence(2)), (Err(WriteRejected::NoSpace), Err(WriteRejected::NoSpace)));
+    // This call would deadlock if the flush waited for the journal.
     running.engine.flush_now().unwrap();
     assert!(running.done.try_recv().is_err());
 
@@ -346,7 +357,8 @@ fn a_flush_does_not_wait_for_a_journal_that_has_no_space() {
     running.holds(1, 0..5);
 }
 
-/// A checkpoint must be written before a log can go: with not a byte left nothing ever went.
+/// An entry log can be removed only after a checkpoint is written. That must work even if the disk has no
+/// free space at all.
 #[test]
 fn a_disk_that_is_full_of_deleted_ledgers_is_emptied() {
     let storage = storage();

@@ -1,5 +1,5 @@
-//! EIO at each sync the engine makes, one after the other: nothing is acknowledged after it, and what was acknowledged
-//! before is there when the power is cut.
+//! Injects an I/O error into each of the engine's syncs in turn. Nothing may be acknowledged after the error,
+//! and everything acknowledged before it must survive a power failure.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -41,7 +41,8 @@ fn open(storage: &MemoryStorage) -> Result<Running, OpenError> {
     Ok((Engine::open(disk, limits, crate::testing::metrics(), complete)?, done))
 }
 
-/// One turn; its facts when they were acknowledged, `None` when they never will be.
+/// Applies one batch of requests. Returns its entries and fences once they are acknowledged, or `None` if
+/// they never will be.
 fn turn((engine, done): &Running, ledger: u64, entry: u64) -> Option<Vec<Fact>> {
     let room = engine.room.clone().try_acquire_many_owned(1000).ok();
     let mut turn = engine.turn();
@@ -54,18 +55,22 @@ fn turn((engine, done): &Running, ledger: u64, entry: u64) -> Option<Vec<Fact>> 
         facts.push(Fact::Fenced(ledger));
     }
     turn.finish(room, Some(facts));
-    // The journal's thread drops its end when it ends.
+    // The journal thread drops the sender when it exits, so this call does not block forever.
     done.recv().ok()
 }
 
-/// Two lives with flushes and a deleted ledger, as far as they go.
-fn lives(storage: &MemoryStorage, acknowledged: &mut BTreeSet<Fact>) -> Result<(), FatalError> {
-    for life in 0..2 {
+/// Starts the engine twice, with flushes and a ledger deletion in each run, and stops at the first failure.
+fn run_twice(storage: &MemoryStorage, acknowledged: &mut BTreeSet<Fact>) -> Result<(), FatalError> {
+    for run in 0..2 {
         let Ok(running) = open(storage) else { return Err(FatalError::Stopped) };
-        let result = life_of(&running, life, acknowledged);
+        let result = run_workload(&running, run, acknowledged);
         if let Err(error) = result {
             running.0.fail(error.clone());
-            assert_eq!(turn(&running, 9, 9).map(|_| ()), None, "acknowledged after a failed sync");
+            assert_eq!(
+                turn(&running, 9, 9).map(|_| ()),
+                None,
+                "a request was acknowledged after a failed sync"
+            );
             running.0.abandon();
             return Err(error);
         }
@@ -73,24 +78,24 @@ fn lives(storage: &MemoryStorage, acknowledged: &mut BTreeSet<Fact>) -> Result<(
     Ok(())
 }
 
-fn life_of(running: &Running, life: u64, acknowledged: &mut BTreeSet<Fact>) -> Result<(), FatalError> {
+fn run_workload(running: &Running, run: u64, acknowledged: &mut BTreeSet<Fact>) -> Result<(), FatalError> {
     for n in 0..12 {
-        let (ledger, entry) = (n % 2 + 1, life * 12 + n / 2 + 2);
+        let (ledger, entry) = (n % 2 + 1, run * 12 + n / 2 + 2);
         acknowledged.extend(turn(running, ledger, entry).ok_or(FatalError::Stopped)?);
         if n % 5 == 4 {
             running.0.flush_now()?;
         }
     }
-    acknowledged.extend(turn(running, 3 + life, 0).ok_or(FatalError::Stopped)?);
+    acknowledged.extend(turn(running, 3 + run, 0).ok_or(FatalError::Stopped)?);
     running.0.flush_now()?;
-    running.0.forget(&[LedgerId(3 + life)], 5);
-    acknowledged.remove(&Fact::Entry(3 + life, 0));
+    running.0.forget(&[LedgerId(3 + run)], 5);
+    acknowledged.remove(&Fact::Entry(3 + run, 0));
     running.0.drop_dead_logs()?;
     running.0.close()
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged_and_what_was_is_kept() {
+fn a_failed_sync_stops_acknowledgements_and_loses_no_acknowledged_data() {
     let mut failed = 0;
     for n in 1.. {
         let storage = MemoryStorage::new();
@@ -99,21 +104,22 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_what_was_is_kept() {
         }
         storage.fail_nth_sync(n);
         let mut acknowledged = BTreeSet::new();
-        let result = lives(&storage, &mut acknowledged);
+        let result = run_twice(&storage, &mut acknowledged);
         if storage.syncs() < n {
-            assert!(result.is_ok(), "without a failed sync everything goes well");
+            assert!(result.is_ok(), "the workload succeeds when no sync fails");
             break;
         }
-        assert!(result.is_err(), "sync {n} failed unnoticed");
+        assert!(result.is_err(), "the failure of sync {n} was not detected");
         failed += 1;
-        let (engine, _) = open(&storage.crash(Unsynced::Lost)).expect("what is left starts");
+        let (engine, _) =
+            open(&storage.crash(Unsynced::Lost)).expect("the engine starts after the power failure");
         for fact in &acknowledged {
             match *fact {
                 Fact::Entry(ledger, entry) => {
                     let found = match engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-                        Lookup::Here(body) => body,
+                        Lookup::Cached(body) => body,
                         Lookup::OnDisk(place) => place.read(1, 0).unwrap().remove(0),
-                        _ => panic!("sync {n}: acknowledged {ledger}:{entry} is gone"),
+                        _ => panic!("sync {n}: acknowledged entry {ledger}:{entry} was lost"),
                     };
                     assert_eq!(found, body(ledger, entry));
                 }

@@ -1,4 +1,5 @@
-//! The engine over files in memory: what is accepted stays, what is refused never enters, damage is never absence.
+//! Tests the engine on in-memory storage: accepted entries survive, rejected entries are never stored, and
+//! damaged entries are never reported as absent.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -55,7 +56,7 @@ fn open_by(open: Open, storage: &Arc<dyn Storage>, limits: Limits) -> Result<Run
 }
 
 impl Running {
-    /// One turn, durable when this returns.
+    /// Runs `act` in one engine turn and waits until its records are durable.
     fn turn<R>(&self, act: impl FnOnce(&mut Turn<'_, u64>) -> R) -> R {
         let room = self.engine.room.clone().try_acquire_many_owned(1000).ok();
         let mut turn = self.engine.turn();
@@ -77,7 +78,7 @@ impl Running {
 
     fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         match self.lookup(ledger, Some(entry)) {
-            Lookup::Here(body) => Some(body),
+            Lookup::Cached(body) => Some(body),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             _ => None,
         }
@@ -138,8 +139,8 @@ fn everything_acknowledged_survives_a_crash_before_and_after_a_flush() {
         let mut turn = again.engine.turn();
         assert_eq!(turn.explicit_lac(LedgerId(1)), Some(lac.clone()));
         assert_eq!(turn.last_add_confirmed(LedgerId(1)), Some(EntryId(9)));
-        assert_eq!(turn.add(add(2, 0)), Err(Refused::Fenced));
-        assert_eq!(turn.add(Add { master_key: [9; 20], ..add(1, 5) }), Err(Refused::WrongMasterKey));
+        assert_eq!(turn.add(add(2, 0)), Err(WriteRejected::Fenced));
+        assert_eq!(turn.add(Add { master_key: [9; 20], ..add(1, 5) }), Err(WriteRejected::WrongMasterKey));
         assert_eq!(turn.fence(LedgerId(2), &KEY), Ok(true), "a replayed fence is durable");
         drop(turn);
         again.engine.abandon();
@@ -152,7 +153,7 @@ fn a_fenced_ledger_takes_recovery_adds_only() {
     running.add(1, [0]);
     assert_eq!(running.turn(|turn| turn.fence(LedgerId(1), &KEY)), Ok(false));
     assert_eq!(running.turn(|turn| turn.fence(LedgerId(1), &KEY)), Ok(true));
-    assert_eq!(running.turn(|turn| turn.add(add(1, 1))), Err(Refused::Fenced));
+    assert_eq!(running.turn(|turn| turn.add(add(1, 1))), Err(WriteRejected::Fenced));
     assert_eq!(running.turn(|turn| turn.add(Add { recovery: true, ..add(1, 1) })), Ok(()));
     running.holds(1, 0..2);
 }
@@ -162,7 +163,7 @@ fn a_fence_of_an_unknown_ledger_makes_it_known_and_its_key_fixed() {
     let (_, running) = new();
     assert_eq!(running.turn(|turn| turn.fence(LedgerId(1), &KEY)), Ok(false));
     assert!(matches!(running.lookup(1, None), Lookup::NoEntry));
-    assert_eq!(running.turn(|turn| turn.fence(LedgerId(1), &[9; 20])), Err(Refused::WrongMasterKey));
+    assert_eq!(running.turn(|turn| turn.fence(LedgerId(1), &[9; 20])), Err(WriteRejected::WrongMasterKey));
 }
 
 #[test]
@@ -184,10 +185,10 @@ fn big(entry: u64) -> Bytes {
     [&body(1, entry)[..], &vec![entry as u8; 60_000]].concat().into()
 }
 
-/// A bookie has crashed that had so many of these entries in its journal only.
+/// Returns the storage of a bookie that crashed with `entries` large entries only in its journal.
 fn journalled(entries: u64) -> Arc<dyn Storage> {
     let storage = memory(&[JOURNAL, LEDGERS]);
-    // No flush of the first life is still running when the second one begins.
+    // The high journal limit prevents a flush that could still be running when the engine is reopened.
     let running = open_with(&storage, Limits { journal_bytes: 64 << 20, ..limits() }).unwrap();
     for entry in 0..entries {
         let room = running.engine.room.clone().try_acquire_many_owned(1).ok();
@@ -201,17 +202,17 @@ fn journalled(entries: u64) -> Arc<dyn Storage> {
 }
 
 #[test]
-fn what_was_in_the_cache_at_a_crash_is_taken_whole_and_flushed_while_the_bookie_serves() {
-    // More than half of the cache, which is when a flush is due.
+fn a_journal_that_fits_the_cache_is_flushed_after_startup() {
+    // These entries fill more than half of the cache, which makes a flush due.
     let storage = journalled(10);
     let without_threads = open_by(Engine::open_stepped, &storage, limits()).unwrap();
     for entry in 0..10 {
-        assert!(matches!(without_threads.lookup(1, Some(entry)), Lookup::Here(body) if body == big(entry)));
+        assert!(matches!(without_threads.lookup(1, Some(entry)), Lookup::Cached(body) if body == big(entry)));
     }
-    assert_eq!(files(&storage, LEDGERS, ".elog").len(), 0, "a start writes no log");
+    assert_eq!(files(&storage, LEDGERS, ".elog").len(), 0, "startup writes no entry log");
     drop(without_threads);
     let again = open(&storage).unwrap();
-    while matches!(again.lookup(1, Some(9)), Lookup::Here(_)) {
+    while matches!(again.lookup(1, Some(9)), Lookup::Cached(_)) {
         std::thread::yield_now();
     }
     for entry in 0..10 {
@@ -277,7 +278,7 @@ fn a_flipped_bit_in_a_log_is_noticed_or_harmless_and_never_an_absence() {
                     }
                 }
                 Lookup::Unknown => {}
-                _ => panic!("byte {at}: {ledger}:{entry} is called absent"),
+                _ => panic!("byte {at}: {ledger}:{entry} is reported as absent"),
             }
         }
         again.engine.abandon();
@@ -313,7 +314,7 @@ fn one_whole_copy_of_the_checkpoint_is_enough() {
         damage(&storage, &Path::new(dir).join("checkpoint"));
         let again = open(&storage).unwrap();
         again.holds(1, 0..2);
-        assert_eq!(again.turn(|turn| turn.add(add(1, 2))), Err(Refused::Fenced));
+        assert_eq!(again.turn(|turn| turn.add(add(1, 2))), Err(WriteRejected::Fenced));
         assert!(matches!(again.lookup(5, None), Lookup::NoLedger));
     }
 }
@@ -321,7 +322,7 @@ fn one_whole_copy_of_the_checkpoint_is_enough() {
 #[test]
 fn without_any_copy_of_the_checkpoint_the_logs_are_served_read_only() {
     let (storage, running) = new();
-    // More than a segment, so that the journal no longer reaches back to the beginning.
+    // Write more than one segment, so that the flush frees the start of the journal.
     running.add(1, 0..1500);
     running.engine.flush_now().unwrap();
     running.turn(|turn| turn.fence(LedgerId(1), &KEY)).unwrap();
@@ -329,12 +330,12 @@ fn without_any_copy_of_the_checkpoint_the_logs_are_served_read_only() {
     for dir in [JOURNAL, LEDGERS] {
         damage(&storage, &Path::new(dir).join("checkpoint"));
     }
-    // Also at the start after that one: the doubt is remembered.
+    // The second restart must behave the same, because the `incomplete` flag is persisted.
     for _ in 0..2 {
         let again = open(&storage).unwrap();
         again.holds(1, 0..1500);
         assert!(matches!(again.lookup(1, Some(1500)), Lookup::Unknown));
-        assert_eq!(again.turn(|turn| turn.add(add(1, 1500))), Err(Refused::ReadOnly));
+        assert_eq!(again.turn(|turn| turn.add(add(1, 1500))), Err(WriteRejected::ReadOnly));
         again.engine.close().unwrap();
     }
 }
@@ -352,11 +353,11 @@ fn a_damaged_journal_leaves_the_rest_served_read_only_and_nothing_absent() {
     for _ in 0..2 {
         let again = open(&storage).unwrap();
         let found: Vec<u64> = (0..5).filter(|entry| again.read(1, *entry).is_some()).collect();
-        assert_eq!(found.len(), 4, "one record was hit: {found:?}");
+        assert_eq!(found.len(), 4, "exactly one record is damaged: {found:?}");
         (0..5).filter(|entry| !found.contains(entry)).chain([6]).for_each(|entry| {
             assert!(matches!(again.lookup(1, Some(entry)), Lookup::Unknown), "{entry}");
         });
-        assert_eq!(again.turn(|turn| turn.add(add(1, 5))), Err(Refused::ReadOnly));
+        assert_eq!(again.turn(|turn| turn.add(add(1, 5))), Err(WriteRejected::ReadOnly));
         assert_eq!(again.turn(|turn| turn.add(Add { recovery: true, ..add(1, 5) })), Ok(()));
         again.engine.close().unwrap();
     }
@@ -381,46 +382,46 @@ fn a_deleted_ledger_is_forgotten_with_its_logs_but_a_fenced_one_still_refuses_ad
 
     let again = open(&storage).unwrap();
     assert!(matches!(again.lookup(2, Some(0)), Lookup::NoLedger));
-    assert_eq!(again.turn(|turn| turn.add(add(2, 2))), Err(Refused::Fenced));
+    assert_eq!(again.turn(|turn| turn.add(add(2, 2))), Err(WriteRejected::Fenced));
     assert_eq!(again.engine.ledgers(), []);
     again.engine.expire_deleted(5 + 8 * 24 * 3600 * 1000);
     assert_eq!(again.turn(|turn| turn.add(add(2, 2))), Ok(()));
 }
 
-/// An entry that is large against the windows of read-ahead.
+/// Returns an entry that is large compared with the read-ahead windows.
 fn large(entry: u64, fill: u8) -> Add {
     let body = Bytes::from([&body(1, entry)[..], &vec![fill; 20_000]].concat());
     Add { body, ..add(1, entry) }
 }
 
-/// Reads an entry as the server does.
-fn read_cached(running: &Running, entry: u64, reads_on: bool) -> Result<Bytes, ()> {
+/// Reads an entry through the caches, as the server does.
+fn read_cached(running: &Running, entry: u64, next_requested: bool) -> Result<Bytes, ()> {
     match running.lookup(1, Some(entry)) {
-        Lookup::Here(body) => Ok(body),
+        Lookup::Cached(body) => Ok(body),
         Lookup::OnDisk(place) => {
-            let span = running.engine.read(&place, reads_on).map_err(|_| ())?;
+            let span = running.engine.read(&place, next_requested).map_err(|_| ())?;
             Ok(span.body(LedgerId(1), EntryId(entry)).unwrap())
         }
-        _ => panic!("entry {entry} is called absent"),
+        _ => panic!("entry {entry} is reported as absent"),
     }
 }
 
 #[test]
-fn readers_in_order_and_in_disorder_get_every_entry_also_one_written_again() {
+fn sequential_and_random_readers_get_every_entry_including_an_overwritten_one() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
     let _within = runtime.enter();
     let (_, running) = new();
-    // Several logs, and more bytes than the read cache has.
+    // Write several entry logs, with more data than the read cache holds.
     for log in 0..5 {
         for entry in log * 20..log * 20 + 20 {
             running.turn(|turn| turn.add(large(entry, 1))).unwrap();
         }
         running.engine.flush_now().unwrap();
     }
-    for reads_on in [true, false] {
+    for next_requested in [true, false] {
         for order in [1, 7, 99] {
             for entry in (0..100).map(|n| n * order % 100) {
-                assert_eq!(read_cached(&running, entry, reads_on), Ok(large(entry, 1).body), "{entry}");
+                assert_eq!(read_cached(&running, entry, next_requested), Ok(large(entry, 1).body), "{entry}");
             }
         }
     }
@@ -448,16 +449,16 @@ fn a_damaged_entry_spoils_neither_those_before_it_nor_those_after() {
     bytes[at] ^= 1;
     overwrite(&storage, &path, &bytes);
     let again = open(&storage).unwrap();
-    for reads_on in [true, false] {
+    for next_requested in [true, false] {
         for entry in 0..20 {
             let expected = if entry == 7 { Err(()) } else { Ok(large(entry, entry as u8 + 1).body) };
-            assert_eq!(read_cached(&again, entry, reads_on), expected, "{entry}");
+            assert_eq!(read_cached(&again, entry, next_requested), expected, "{entry}");
         }
     }
 }
 
 #[test]
-fn adds_that_asked_for_a_flush_do_not_hurry_it_once_it_has_taken_them() {
+fn flush_requests_of_already_taken_adds_do_not_disable_pacing() {
     let engine = open_by(Engine::open_stepped, &memory(&[JOURNAL, LEDGERS]), limits()).unwrap().engine;
     let mut turn = engine.turn();
     turn.add(add(1, 0)).unwrap();
@@ -468,7 +469,7 @@ fn adds_that_asked_for_a_flush_do_not_hurry_it_once_it_has_taken_them() {
 }
 
 #[test]
-fn a_flush_takes_the_whole_disk_while_adds_wait_for_room() {
+fn a_flush_runs_at_full_speed_while_adds_wait_for_the_cache() {
     let (_, Running { engine, .. }) = new();
     let pace =
         flush_pace::FlushPace { begun: engine.metrics.now(), bytes: 1 << 19, generation_bytes: 1 << 19 };

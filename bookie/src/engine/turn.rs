@@ -1,7 +1,8 @@
-//! A turn: the engine's lock, held for one batch of requests, and the journal records they lead to.
+//! Applies one batch of requests under the engine lock (a "turn") and queues the resulting journal records.
 //!
-//! Records are queued while the lock is held, so the journal's order is the order in which state changed: an add
-//! accepted before a fence precedes it in the journal, an add that was refused for it never enters.
+//! Records are queued while the lock is held, so the journal order matches the order of state changes. An add
+//! accepted before a fence precedes the fence in the journal, and an add rejected because of the fence is
+//! never journalled.
 
 use std::sync::MutexGuard;
 
@@ -14,74 +15,91 @@ use crate::index::Ledger;
 use crate::journal::Submission;
 use crate::journal::record::{ENTRY_BODY_BYTES_MIN, Record};
 
-/// An entry to store.
+/// A request to store one entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Add {
     pub(crate) ledger: LedgerId,
     pub(crate) entry: EntryId,
-    /// The LAC that the body carries.
+    /// The LAC contained in the entry body.
     pub(crate) last_add_confirmed: Option<EntryId>,
     pub(crate) master_key: [u8; 20],
-    /// Recovery and re-replication adds are taken on fenced ledgers too.
+    /// Whether this is a recovery or re-replication add, which is accepted even on a fenced ledger.
     pub(crate) recovery: bool,
-    /// Of clients that free space by it: accepted as long as there is some, also below the reserve.
+    /// Whether the client needs this add in order to free space. Such adds are accepted below the free-space
+    /// reserve, until space is exhausted.
     pub(crate) high_priority: bool,
-    /// At least [`ENTRY_BODY_BYTES_MIN`] bytes, beginning with both ids.
+    /// The entry body. It has at least [`ENTRY_BODY_BYTES_MIN`] bytes and starts with the ledger id and the
+    /// entry id.
     pub(crate) body: Bytes,
 }
 
-/// Why a request changes nothing.
+/// The reason why the engine rejected a write request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum WriteRejected {
     Fenced,
-    /// The ledger was first seen with another master key.
+    /// The master key differs from the key with which the ledger was first written.
     WrongMasterKey,
-    /// The bookie takes no such entries now.
+    /// The bookie is read-only for this kind of request.
     ReadOnly,
-    /// The journal waits for space, which may take long.
+    /// The journal is waiting for disk space, which may take a long time.
     NoSpace,
 }
 
-/// See the module.
+/// Exclusive access to the engine for one batch of requests. The journal records produced by the batch are
+/// queued when the turn ends.
 pub(crate) struct Turn<'a, T: Send + 'static> {
     engine: &'a Engine<T>,
     pub(super) state: MutexGuard<'a, State>,
     records: Vec<Record>,
-    /// Entries found in memory, and not found there.
+    /// Numbers of write cache hits and misses in this turn.
     hits: u64,
     misses: u64,
-    has_room: bool,
+    has_cache_capacity: bool,
 }
 
 impl<'a, T: Send + 'static> Turn<'a, T> {
     pub(super) fn new(engine: &'a Engine<T>) -> Self {
-        Turn { engine, state: engine.lock(), records: Vec::new(), hits: 0, misses: 0, has_room: true }
+        Turn {
+            engine,
+            state: engine.lock(),
+            records: Vec::new(),
+            hits: 0,
+            misses: 0,
+            has_cache_capacity: true,
+        }
     }
 
-    /// Refuses every add of this turn: there is no room for it.
-    pub(crate) fn refuse_adds(&mut self) {
-        self.has_room = false;
+    /// Makes this turn reject every add, because no write cache capacity could be reserved.
+    pub(crate) fn reject_adds(&mut self) {
+        self.has_cache_capacity = false;
     }
 
-    /// Stores an entry; readers see it at once, it is durable when the turn's token completes. Storing an entry id
-    /// again replaces the copy. The turn must be finished with the room for all its entries.
-    pub(crate) fn add(&mut self, add: Add) -> Result<(), Refused> {
-        assert!(add.body.len() >= ENTRY_BODY_BYTES_MIN, "the codec checks the length");
-        assert!(is_entry(&add.body, add.ledger, add.entry), "the codec takes the ids from the body");
+    /// Stores an entry, replacing any earlier entry with the same id. Readers see the entry immediately, and
+    /// it is durable once the turn's token is completed. The caller must finish the turn with a write cache
+    /// permit that covers all its entries.
+    pub(crate) fn add(&mut self, add: Add) -> Result<(), WriteRejected> {
+        assert!(
+            add.body.len() >= ENTRY_BODY_BYTES_MIN,
+            "the request decoder must reject entry bodies that are too short"
+        );
+        assert!(
+            is_entry(&add.body, add.ledger, add.entry),
+            "the ids of an add must match the ids in its body"
+        );
         let mode = self.state.mode;
-        let taken =
+        let allowed =
             !mode.is_read_only() || add.recovery || (add.high_priority && mode.is_only_low_on_space());
-        if !self.has_room || mode.is_exhausted() || !taken {
-            return Err(Refused::ReadOnly);
+        if !self.has_cache_capacity || mode.is_exhausted() || !allowed {
+            return Err(WriteRejected::ReadOnly);
         }
         let Add { ledger, entry, body, .. } = add;
         let known = self.admit(ledger, &add.master_key)?;
         if known.deleted_ms().is_some() || (known.fenced().is_some() && !add.recovery) {
-            return Err(Refused::Fenced);
+            return Err(WriteRejected::Fenced);
         }
         known.note_entry(entry);
         known.note_last_add_confirmed(add.last_add_confirmed);
-        assert!(known.fenced().is_none() || add.recovery, "a fenced ledger takes recovery adds only");
+        assert!(known.fenced().is_none() || add.recovery, "a fenced ledger must accept only recovery adds");
         let lac = known.last_add_confirmed();
         self.state.waiters.advanced(ledger, lac);
         self.state.cache.active.insert(ledger, entry, body.clone());
@@ -89,10 +107,11 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         Ok(())
     }
 
-    /// Fences a ledger, known or not. True when the fence is durable already; otherwise it is when the token completes.
-    /// While the journal waits for space the ledger is fenced all the same, but the caller is refused instead of
-    /// waiting.
-    pub(crate) fn fence(&mut self, ledger: LedgerId, master_key: &[u8; 20]) -> Result<bool, Refused> {
+    /// Fences a ledger, even if this bookie has not seen it before. Returns true if the fence is already
+    /// durable; otherwise the fence is durable once the turn's token is completed. If the journal is waiting
+    /// for disk space, the ledger is still fenced in memory, but an error is returned so that the caller does
+    /// not wait.
+    pub(crate) fn fence(&mut self, ledger: LedgerId, master_key: &[u8; 20]) -> Result<bool, WriteRejected> {
         let durable = self.engine.journal.queue.durable();
         let next = self.engine.journal.queue.last_assigned() + 1;
         let known = self.admit(ledger, master_key)?;
@@ -107,25 +126,25 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
             }
         };
         if !is_durable && self.engine.journal.queue.is_short_of_space() {
-            return Err(Refused::NoSpace);
+            return Err(WriteRejected::NoSpace);
         }
         Ok(is_durable)
     }
 
-    /// Stores the explicit LAC blob of a ledger; fenced ledgers take it too.
+    /// Stores the explicit LAC of a ledger. This is allowed on fenced ledgers too.
     pub(crate) fn write_lac(
         &mut self,
         ledger: LedgerId,
         master_key: &[u8; 20],
         lac: Option<EntryId>,
         body: Bytes,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), WriteRejected> {
         if self.state.mode.is_read_only() {
-            return Err(Refused::ReadOnly);
+            return Err(WriteRejected::ReadOnly);
         }
         let known = self.admit(ledger, master_key)?;
         if known.deleted_ms().is_some() {
-            return Err(Refused::Fenced);
+            return Err(WriteRejected::Fenced);
         }
         known.set_explicit_lac(body.clone());
         known.note_last_add_confirmed(lac);
@@ -136,48 +155,50 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         Ok(())
     }
 
-    /// Checks the master key, or records the one that a ledger is first seen with.
-    fn admit(&mut self, ledger: LedgerId, master_key: &[u8; 20]) -> Result<&mut Ledger, Refused> {
+    /// Checks the master key of a ledger, or records the key if the ledger has none yet.
+    fn admit(&mut self, ledger: LedgerId, master_key: &[u8; 20]) -> Result<&mut Ledger, WriteRejected> {
         let admitted = self.state.ledgers.admit(ledger, master_key);
-        let (known, first) = admitted.map_err(|_| Refused::WrongMasterKey)?;
+        let (known, first) = admitted.map_err(|_| WriteRejected::WrongMasterKey)?;
         if first {
             self.records.push(Record::MasterKey { ledger, key: *master_key });
         }
         Ok(known)
     }
 
-    /// Finds an entry, or the last one of the ledger.
+    /// Looks up an entry, or the ledger's last entry if `entry` is `None`.
     pub(crate) fn lookup(&self, ledger: LedgerId, entry: Option<EntryId>) -> Lookup {
         self.state.lookup(ledger, entry)
     }
 
-    /// Like [`Turn::lookup`], counted as a hit or a miss of the write cache.
+    /// Looks up an entry like [`Turn::lookup`], and counts the lookup as a write cache hit or miss.
     pub(crate) fn lookup_counted(&mut self, ledger: LedgerId, entry: Option<EntryId>) -> Lookup {
         let found = self.lookup(ledger, entry);
         match found {
-            Lookup::Here(_) => self.hits += 1,
+            Lookup::Cached(_) => self.hits += 1,
             _ => self.misses += 1,
         }
         found
     }
 
-    /// The highest LAC that this bookie knows of the ledger.
+    /// Returns the highest LAC that this bookie has seen for the ledger.
     pub(crate) fn last_add_confirmed(&self, ledger: LedgerId) -> Option<EntryId> {
         self.state.ledgers.get(ledger)?.last_add_confirmed()
     }
 
-    /// The explicit LAC blob last written.
+    /// Returns the body of the ledger's most recent explicit LAC.
     pub(crate) fn explicit_lac(&self, ledger: LedgerId) -> Option<Bytes> {
         self.state.ledgers.get(ledger)?.explicit_lac().cloned()
     }
 
-    /// Every entry id held of a ledger, ascending; an error when the list may be incomplete or the ledger is unknown.
+    /// Returns the ids of all stored entries of a ledger in ascending order. Returns an error if the ledger
+    /// is unknown or the list may be incomplete.
     pub(crate) fn entries(&self, ledger: LedgerId) -> Result<Vec<EntryId>, Lookup> {
         self.state.entries(ledger)
     }
 
-    /// Queues what was accepted. `token` completes when that and everything before it is durable, also when nothing
-    /// was accepted. `room` is what the accepted entries were admitted with.
+    /// Ends the turn and queues its records for the journal. `token` is completed once these records and all
+    /// earlier ones are durable, even if the turn produced no records. `room` is the write cache capacity
+    /// reserved for the accepted entries.
     pub(crate) fn finish(mut self, room: Option<OwnedSemaphorePermit>, token: Option<T>) {
         let records = std::mem::take(&mut self.records);
         let has_entries = records.iter().any(|record| matches!(record, Record::Entry(_)));
@@ -199,8 +220,8 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
 }
 
 impl<T: Send + 'static> Drop for Turn<'_, T> {
-    /// Queues the records of a turn that was not finished: state that changed without its record would be visible but
-    /// never durable.
+    /// Queues the records of a turn that was dropped without `finish`. Otherwise its state changes would be
+    /// visible but never durable.
     fn drop(&mut self) {
         let records = std::mem::take(&mut self.records);
         if !records.is_empty() {

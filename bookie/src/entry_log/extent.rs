@@ -1,17 +1,18 @@
-//! Reads entries that lie one after the other in a log: finds their extent first, then reads it at once.
+//! Reads consecutive entries from an entry log, by first finding their extent and then reading it in one I/O.
 //!
-//! Extents of [`DIRECT_BYTES_MIN`] and more are read past the page cache, smaller ones through it without its read-ahead.
-//! Measured with fio 3.33 on a 2-core virtual machine (Linux 6.18, ext4 on virtio), cold, busy disk, 2 GiB:
+//! Extents of at least [`DIRECT_BYTES_MIN`] are read with direct I/O. Smaller extents go through the page
+//! cache, with its read-ahead disabled. These figures were measured with fio 3.33 on a 2-core virtual machine
+//! (Linux 6.18, ext4 on virtio), reading 2 GiB with a cold cache and a busy disk:
 //!
 //! | sequential, 1 MiB | MB/s | CPU-s per GB |
 //! |---|---|---|
-//! | pread, `O_DIRECT`, 1 / 4 under way | 340–370 / 560–690 | 0.14 / 0.11 |
+//! | pread, `O_DIRECT`, 1 / 4 in flight | 340–370 / 560–690 | 0.14 / 0.11 |
 //! | pread, page cache, with / without its read-ahead | 66–80 / 113–119 | 1.9–2.4 / 1.0–1.4 |
 //! | mmap | 24–74 | 2.1–2.3 |
 //!
-//! So memory maps are not used; besides, a page fault blocks its thread, and a disk error would end the process with
-//! SIGBUS. A single cold entry costs the same either way (a 4 KiB read: p50 95–116 µs), but the page cache keeps the
-//! hot ones.
+//! Memory maps are not used because they are slowest, a page fault blocks its thread, and a disk error would
+//! kill the process with SIGBUS. Reading a single cold entry costs the same with or without direct I/O (p50
+//! 95–116 µs for 4 KiB), but the page cache keeps hot entries in memory.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,23 +22,25 @@ use magnetar_common::storage::{ALIGNMENT, align_up};
 
 use super::format::{SLOT_BYTES, decode_entry};
 use super::reader::{Log, Unreadable};
-use crate::cache::Buffers;
+use crate::cache::BufferPool;
 
-/// Slots read at once. With the byte limit of a read this bounds what one read takes from the disk.
+/// Maximum number of slots read at once. Together with a read's byte limit, this bounds the disk I/O of one
+/// read.
 const SLOTS_MAX: u64 = 4096;
 
-/// For sequential readers, the page cache reads slots ahead: two to three times this many bytes, each time that a
-/// reader has come so far. Otherwise the slots of an extent would wait behind the extents that are being read.
+/// The step size of slot prefetching. Each time a sequential reader crosses a multiple of this many slot
+/// bytes, the slots up to two or three steps ahead are prefetched into the page cache. Otherwise, slot reads
+/// would queue behind the large extent reads.
 const SLOTS_AHEAD_BYTES: u64 = 32 << 10;
 
-/// Reads from this size on go past the page cache. For smaller ones the additional system call costs more than it
+/// Minimum size of a read that uses direct I/O. For smaller reads, the extra system call costs more than it
 /// saves.
 const DIRECT_BYTES_MIN: u64 = 64 << 10;
 
-/// Where consecutive entries lie.
+/// The byte range of consecutive entries in an entry log.
 pub(crate) struct Extent {
     start: u64,
-    /// Of each entry's record, ascending; not empty.
+    /// The end offset of each entry's record, in ascending order. Never empty.
     ends: Vec<u64>,
 }
 
@@ -46,10 +49,10 @@ impl Extent {
         self.ends.len() as u64
     }
 
-    /// Memory that [`Log::load`] takes.
+    /// Returns the number of bytes that [`Log::load`] allocates for this extent.
     pub(crate) fn memory(&self) -> usize {
         let (start, end) = self.aligned();
-        Buffers::capacity((end - start) as usize) + self.ends.len() * size_of::<Bytes>()
+        BufferPool::capacity((end - start) as usize) + self.ends.len() * size_of::<Bytes>()
     }
 
     fn end(&self) -> u64 {
@@ -62,8 +65,9 @@ impl Extent {
 }
 
 impl Log {
-    /// Finds the entry whose slot stands at `slot_at` and up to `count - 1` entries right after it in the same run, as
-    /// long as all records together stay within `max_bytes` (the first is always there). Reads no entry. Blocks.
+    /// Returns the extent of up to `count` consecutive entries of one run, starting with the entry whose slot
+    /// is at file offset `slot_at`. The extent stays within `max_bytes`, but always includes the first entry.
+    /// Reads only slots, not entries. Blocks on disk I/O.
     pub(crate) fn extent(&self, slot_at: u64, count: u64, max_bytes: usize) -> Result<Extent, Unreadable> {
         let damaged = |offset| Unreadable::Damaged { offset };
         let wanted = count.clamp(1, SLOTS_MAX) as usize;
@@ -91,15 +95,15 @@ impl Log {
         if wanted > 1 {
             let next = slot_at + (ends.len() * SLOT_BYTES) as u64;
             if let Some(slots) = slots_ahead(slot_at..next, self.runs_at) {
-                self.expect_slots(slots);
+                self.prefetch_slots(slots);
             }
         }
         Ok(Extent { start, ends })
     }
 
-    /// Reads the entries of an extent, which may lie in memory of `buffers`. Stops before an unreadable one; an error is
-    /// about the first entry. Blocks.
-    pub(crate) fn load(&self, extent: &Extent, buffers: &Arc<Buffers>) -> Result<Vec<Bytes>, Unreadable> {
+    /// Reads the entries of an extent, using a pooled buffer for a large read. Stops before the first damaged
+    /// entry, and returns an error if no entry could be read. Blocks on disk I/O.
+    pub(crate) fn load(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> Result<Vec<Bytes>, Unreadable> {
         let (mut records, mut offset) = (self.bytes_of(extent, buffers)?, extent.start);
         let mut bodies = Vec::with_capacity(extent.ends.len());
         for end in &extent.ends {
@@ -114,15 +118,16 @@ impl Log {
         Ok(bodies)
     }
 
-    /// [`Log::extent`] and [`Log::load`] in one.
+    /// Finds an extent with [`Log::extent`] and reads its entries with [`Log::load`].
     pub(crate) fn read(&self, slot_at: u64, count: u64, max_bytes: usize) -> Result<Vec<Bytes>, Unreadable> {
         self.load(&self.extent(slot_at, count, max_bytes)?, &Arc::default())
     }
 
-    fn bytes_of(&self, extent: &Extent, buffers: &Arc<Buffers>) -> std::io::Result<Bytes> {
+    fn bytes_of(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> std::io::Result<Bytes> {
         let (start, end) = extent.aligned();
         if extent.end() - extent.start >= DIRECT_BYTES_MIN && end <= self.bytes {
-            // When the log was removed meanwhile, or too many files are open, the open file is read.
+            // Opening the file for direct I/O fails if the log has been deleted or too many files are open.
+            // The read then falls back to the already open file.
             if let Ok(file) = self.storage.open_direct_at_once(&self.path) {
                 let mut buffer = buffers.take((end - start) as usize);
                 file.read_exact_at(buffer.bytes_mut(), start)?;
@@ -136,8 +141,8 @@ impl Log {
     }
 }
 
-/// The slots to read ahead after those at `read`, once every [`SLOTS_AHEAD_BYTES`]. The page cache has half of them
-/// from the last time.
+/// Returns the range of slot bytes to prefetch if `read` crosses a multiple of [`SLOTS_AHEAD_BYTES`]. The
+/// previous prefetch has already covered the first half of that range.
 fn slots_ahead(read: Range<u64>, end: u64) -> Option<Range<u64>> {
     let step = read.end / SLOTS_AHEAD_BYTES;
     let ahead = ((step + 1) * SLOTS_AHEAD_BYTES).min(end)..((step + 3) * SLOTS_AHEAD_BYTES).min(end);
@@ -149,21 +154,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_asked_for_now_and_then_and_before_a_reader_comes_there() {
+    fn slots_are_prefetched_periodically_ahead_of_the_reader() {
         const END: u64 = 10 * SLOTS_AHEAD_BYTES + 77;
         for step in [8, 1000 * 8, SLOTS_AHEAD_BYTES] {
-            let (mut read, mut asked) = (5000, Vec::new());
+            let (mut read, mut prefetched) = (5000, Vec::new());
             while read + step < END {
                 let whole = read..(read + SLOTS_AHEAD_BYTES).min(END);
-                // The first ones are expected by nobody.
-                let first = asked.first().map_or(END, |slots: &Range<u64>| slots.start);
-                let expected = |at: u64| at < first || asked.iter().any(|slots| slots.contains(&at));
-                assert!(expected(whole.start) && expected(whole.end - 1), "{whole:?} of {asked:?}");
-                asked.extend(slots_ahead(read..read + step, END));
+                // The first slots are read before any prefetch.
+                let first = prefetched.first().map_or(END, |slots: &Range<u64>| slots.start);
+                let expected = |at: u64| at < first || prefetched.iter().any(|slots| slots.contains(&at));
+                assert!(expected(whole.start) && expected(whole.end - 1), "{whole:?} of {prefetched:?}");
+                prefetched.extend(slots_ahead(read..read + step, END));
                 read += step;
             }
-            assert!(asked.len() <= 11, "{asked:?}");
-            assert_eq!(asked.last().map(|slots| slots.end), Some(END));
+            assert!(prefetched.len() <= 11, "{prefetched:?}");
+            assert_eq!(prefetched.last().map(|slots| slots.end), Some(END));
         }
     }
 }

@@ -1,21 +1,22 @@
-//! The format of an entry log.
+//! Defines the file format of an entry log.
 //!
 //! ```text
 //! header   magic[8] | version:u32 | instance[16] | log:u64 | crc32c:u32                                    (40 bytes)
-//! entries  { crc32c:u32 | len:u32 | body[len] }*            sorted by (ledger, entry); the body begins with both ids
-//! slots    { offset:u64 }*                                  one per entry, the record's start, in the same order, and
-//!                                                           one more: the end of the entries
+//! entries  { crc32c:u32 | len:u32 | body[len] }*            sorted by (ledger, entry); the body starts with both ids
+//! slots    { offset:u64 }*                                  the start of each entry's record, in the same order, plus
+//!                                                           a final slot with the end of the entries
 //! runs     { ledger:u64 | first:u64 | count:u64 | slots:u64 | bytes:u64 }*
-//!                                                           consecutive entries of one ledger; `slots` is where the
-//!                                                           run's first slot stands in the file, `bytes` the length
+//!                                                           consecutive entries of one ledger; `slots` is the file
+//!                                                           offset of the run's first slot, and `bytes` is the length
 //!                                                           of its entry records. Version 1 has no `bytes`.
 //! footer   magic[8] | version:u32 | instance[16] | log:u64 | runs_at:u64 | runs:u64 | entries:u64 | runs_crc32c:u32 |
 //!          crc32c:u32                                                                                      (68 bytes)
 //! ```
 //!
-//! Big-endian. An entry's checksum covers log id, offset, length and body, so an entry read from a wrong place, of a
-//! wrong log or through a rotten slot is never mistaken for a good one. Runs are dense: that an entry is absent is
-//! known from the checked runs alone, never from a slot.
+//! Integers are big-endian. An entry's checksum covers the log id, the offset, the length and the body, so an
+//! entry read from the wrong offset, from the wrong log or through a corrupt slot never passes as valid. Runs
+//! have no gaps, so the checksummed runs alone determine whether an entry is absent; slots are never used for
+//! that.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
@@ -27,14 +28,14 @@ pub(crate) const HEADER_BYTES: usize = 40;
 pub(crate) const ENTRY_HEADER_BYTES: usize = 8;
 pub(crate) const SLOT_BYTES: usize = 8;
 pub(crate) const RUN_BYTES: usize = 40;
-/// A row of the runs section in version 1.
+/// Size of one row of the runs section in format version 1.
 const RUN_BYTES_V1: usize = 32;
 pub(crate) const FOOTER_BYTES: usize = 68;
 
-/// Version this code writes; it reads 1..=VERSION.
+/// The entry log format version that this code writes. Versions `1..=VERSION` can be read.
 pub(crate) const VERSION: u32 = 2;
 
-/// First version whose runs carry their bytes.
+/// The first format version in which each run stores its length in bytes.
 const VERSION_WITH_BYTES: u32 = 2;
 
 const HEADER_MAGIC: [u8; 8] = *b"MAGELOG\n";
@@ -45,31 +46,31 @@ const FOOTER_MAGIC: [u8; 8] = *b"MAGEEND\n";
 pub(crate) struct Run {
     pub(crate) ledger: LedgerId,
     pub(crate) first: EntryId,
-    /// At least 1, below 2^32.
+    /// Number of entries in the run, at least 1 and below 2^32.
     pub(crate) count: u64,
-    /// Offset in the file of the first entry's slot.
+    /// File offset of the first entry's slot.
     pub(crate) slots_at: u64,
-    /// Length of the entries' records, headers included; below 2^32.
+    /// Total length of the entries' records including their headers, below 2^32.
     pub(crate) bytes: u64,
 }
 
 impl Run {
-    /// The last entry of the run.
+    /// Returns the id of the last entry in the run.
     pub(crate) fn last(&self) -> EntryId {
         EntryId(self.first.0 + self.count - 1)
     }
 
-    /// Offset in the file of the slot of `entry`, when the run holds it.
+    /// Returns the file offset of the slot of `entry`, or `None` if the run does not contain the entry.
     pub(crate) fn slot_of(&self, entry: EntryId) -> Option<u64> {
         let index = entry.0.checked_sub(self.first.0).filter(|index| *index < self.count)?;
         Some(self.slots_at + index * SLOT_BYTES as u64)
     }
 }
 
-/// The end of a sealed log.
+/// The footer of a sealed entry log, which locates and checksums its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Footer {
-    /// Of the format: how the runs are laid out.
+    /// The format version, which determines the layout of the runs section.
     pub(crate) version: u32,
     pub(crate) instance: InstanceId,
     pub(crate) log: u64,
@@ -79,16 +80,16 @@ pub(crate) struct Footer {
     pub(crate) runs_crc: u32,
 }
 
-/// Why bytes of an entry log cannot be used.
+/// The reason why part of an entry log cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    #[error("it is damaged")]
+    #[error("the entry log is damaged")]
     Damaged,
-    #[error("it has format version {version}, newer than this program understands")]
+    #[error("the entry log has format version {version}, which is newer than this program supports")]
     Newer { version: u32 },
 }
 
-/// The log's first bytes.
+/// Encodes the file header of an entry log.
 pub(crate) fn encode_header(instance: InstanceId, log: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(HEADER_BYTES);
     out.put_slice(&HEADER_MAGIC);
@@ -99,7 +100,7 @@ pub(crate) fn encode_header(instance: InstanceId, log: u64) -> Bytes {
     out.freeze()
 }
 
-/// The instance and log id in a log's first bytes.
+/// Decodes the file header of an entry log, and returns the instance id and the log id.
 pub(crate) fn decode_header(bytes: &[u8]) -> Result<(InstanceId, u64), FormatError> {
     let checked = HEADER_BYTES - 4;
     if bytes.len() != HEADER_BYTES
@@ -118,16 +119,18 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<(InstanceId, u64), FormatErr
     Ok((InstanceId::from_bytes(instance), rest.get_u64()))
 }
 
-/// The bytes before an entry's body when its record stands at `offset` of `log`.
+/// Returns the record header (checksum and length) of an entry that is written at `offset` in entry log
+/// `log`.
 pub(crate) fn entry_header(log: u64, offset: u64, body: &[u8]) -> [u8; ENTRY_HEADER_BYTES] {
-    let len = u32::try_from(body.len()).expect("bodies are bounded by the frame limit");
+    let len =
+        u32::try_from(body.len()).expect("the frame limit keeps the length of an entry body within a u32");
     let mut out = [0; ENTRY_HEADER_BYTES];
     out[..4].copy_from_slice(&entry_crc(log, offset, len, body).to_be_bytes());
     out[4..].copy_from_slice(&len.to_be_bytes());
     out
 }
 
-/// The body in a whole entry record read at `offset` of `log`.
+/// Verifies an entry record that was read at `offset` in entry log `log`, and returns its body.
 pub(crate) fn decode_entry(log: u64, offset: u64, record: &Bytes) -> Result<Bytes, FormatError> {
     if record.len() < ENTRY_HEADER_BYTES {
         return Err(FormatError::Damaged);
@@ -148,7 +151,7 @@ fn entry_crc(log: u64, offset: u64, len: u32, body: &[u8]) -> u32 {
     crc32c_parts(&[&log.to_be_bytes(), &offset.to_be_bytes(), &len.to_be_bytes(), body])
 }
 
-/// The runs section.
+/// Encodes the runs section of an entry log.
 pub(crate) fn encode_runs(runs: &[Run]) -> Bytes {
     let mut out = BytesMut::with_capacity(runs.len() * RUN_BYTES);
     for run in runs {
@@ -161,7 +164,8 @@ pub(crate) fn encode_runs(runs: &[Run]) -> Bytes {
     out.freeze()
 }
 
-/// Reads the runs section that `footer` describes. Runs of a log without bytes in its runs have 0 for them.
+/// Decodes and validates the runs section that `footer` describes. In a version 1 log, the `bytes` of every
+/// run is 0.
 pub(crate) fn decode_runs(footer: &Footer, mut section: &[u8]) -> Result<Vec<Run>, FormatError> {
     let row = if footer.has_run_bytes() { RUN_BYTES } else { RUN_BYTES_V1 };
     if footer.runs.checked_mul(row as u64) != Some(section.len() as u64) || crc32c(section) != footer.runs_crc
@@ -178,12 +182,12 @@ pub(crate) fn decode_runs(footer: &Footer, mut section: &[u8]) -> Result<Vec<Run
             bytes: if footer.has_run_bytes() { section.get_u64() } else { 0 },
         });
     }
-    if are_sound(footer, &runs) { Ok(runs) } else { Err(FormatError::Damaged) }
+    if runs_are_valid(footer, &runs) { Ok(runs) } else { Err(FormatError::Damaged) }
 }
 
-/// Checks what the engine's index relies on: runs are sorted and disjoint, their slots and records follow each other
-/// without a gap, and every number fits where the index keeps it.
-fn are_sound(footer: &Footer, runs: &[Run]) -> bool {
+/// Returns whether the runs meet the requirements of the engine's index: they are sorted and disjoint, their
+/// slots and records are contiguous, and every number fits the index's integer types.
+fn runs_are_valid(footer: &Footer, runs: &[Run]) -> bool {
     let Some(slots_at) = footer.slots_at() else { return false };
     let fits = |run: &Run| {
         (1..=u64::from(u32::MAX)).contains(&run.count)
@@ -206,13 +210,14 @@ fn are_sound(footer: &Footer, runs: &[Run]) -> bool {
 }
 
 impl Footer {
-    /// The offset of the first slot, which is the end of the entries; `None` when the numbers contradict each other.
+    /// Returns the offset of the first slot, which is also the end of the entries. Returns `None` if the
+    /// footer's fields are inconsistent.
     pub(crate) fn slots_at(&self) -> Option<u64> {
         let slots = self.entries.checked_add(1)?.checked_mul(SLOT_BYTES as u64)?;
         self.runs_at.checked_sub(slots).filter(|at| *at >= HEADER_BYTES as u64)
     }
 
-    /// Whether the runs carry their bytes.
+    /// Returns whether this format version stores the byte length of each run.
     pub(crate) fn has_run_bytes(&self) -> bool {
         self.version >= VERSION_WITH_BYTES
     }
@@ -258,23 +263,24 @@ impl Footer {
     }
 }
 
-/// Name of a sealed log's file.
+/// Returns the file name of a sealed entry log.
 pub(crate) fn file_name(log: u64) -> String {
     format!("{log:016x}.elog")
 }
 
-/// The log id in a file name made by [`file_name`].
+/// Parses the log id from a name produced by [`file_name`].
 pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".elog")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten()
 }
 
-/// Name under which a log is written before it is sealed; left over only by a crash.
+/// Returns the file name that an entry log has while it is being written. Such a file remains only after a
+/// crash.
 pub(crate) fn temporary_name(log: u64) -> String {
     format!("{log:016x}.elog.tmp")
 }
 
-/// Whether a file name was made by [`temporary_name`].
+/// Returns whether `name` was produced by [`temporary_name`].
 pub(crate) fn is_temporary_name(name: &str) -> bool {
     name.strip_suffix(".tmp").is_some_and(|rest| parse_file_name(rest).is_some())
 }

@@ -1,6 +1,6 @@
-//! What writing entry logs does to a journal's syncs on the same disk. Run by hand, in a release build:
-//! `cargo test --release -p magnetar-bookie --lib entry_log::measure -- --ignored --nocapture`, with the disk to measure
-//! as `TMPDIR`.
+//! Measures how writing entry logs affects journal sync latency on the same disk. Run it manually in a
+//! release build, with `TMPDIR` on the disk to measure: `cargo test --release -p magnetar-bookie --lib
+//! entry_log::measure -- --ignored --nocapture`.
 
 use std::io;
 use std::path::Path;
@@ -16,10 +16,10 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use super::write;
 use crate::testing::instance;
 
-/// The machine's files, with all direct access refused.
-struct Cached;
+/// The real file system, with direct I/O disabled.
+struct BufferedStorage;
 
-impl Storage for Cached {
+impl Storage for BufferedStorage {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         RealStorage.create(path)
     }
@@ -56,7 +56,7 @@ const JOURNAL_BYTES: u64 = 64 << 20;
 const LOG_BYTES: usize = 64 << 20;
 const SECONDS: u64 = 10;
 
-/// Writes logs until told to stop; returns bytes a second.
+/// Writes entry logs until `stop` is set, and returns the throughput in bytes per second.
 fn write_logs(storage: &Arc<dyn Storage>, dir: &Path, clock: &SystemClock, stop: &AtomicBool) -> f64 {
     let body = Bytes::from(vec![5; 1024]);
     let (start, mut bytes, mut log) = (clock.now(), 0, 0);
@@ -69,7 +69,7 @@ fn write_logs(storage: &Arc<dyn Storage>, dir: &Path, clock: &SystemClock, stop:
     bytes as f64 / (clock.now() - start).as_secs_f64()
 }
 
-/// Durable 4 KiB writes, one after the other; returns their times, sorted.
+/// Performs sequential durable 4 KiB writes, and returns their latencies in ascending order.
 fn write_journal(file: &dyn File, clock: &SystemClock) -> Vec<Duration> {
     let mut block = AlignedBuffer::with_capacity(ALIGNMENT);
     block.extend_from_slice(&[7; ALIGNMENT]);
@@ -90,10 +90,10 @@ fn write_journal(file: &dyn File, clock: &SystemClock) -> Vec<Duration> {
 }
 
 #[test]
-#[ignore = "a measurement, for an otherwise idle machine"]
+#[ignore = "benchmark; run it on an idle machine"]
 fn journal_syncs_beside_an_entry_log_written_at_full_speed() {
     let real: Arc<dyn Storage> = Arc::new(RealStorage);
-    let cached: Arc<dyn Storage> = Arc::new(Cached);
+    let cached: Arc<dyn Storage> = Arc::new(BufferedStorage);
     println!("journal | logs | log MB/s | syncs/s | p50 | p99 | p99.9 | max");
     for (journal, storage) in [("buffered", &cached), ("direct", &real)] {
         for (logs, log_storage) in [("none", None), ("buffered", Some(&cached)), ("direct", Some(&real))] {

@@ -1,6 +1,7 @@
-//! Entry logs: sealed files of entries sorted by (ledger, entry), each with its own index.
-//! The flush thread writes them, the engine reads entries from them and rebuilds its index from them at start.
-//! It must never know of the journal, the write cache or which ledgers still matter.
+//! Reads and writes entry logs: immutable files of entries sorted by ledger id and entry id, each with its
+//! own index. The flush thread writes them. The engine reads entries from them and rebuilds its index from
+//! them at startup. This module must never know about the journal, the write cache, or which ledgers still
+//! exist.
 
 mod extent;
 pub(crate) mod format;

@@ -1,4 +1,4 @@
-//! Opens a sealed entry log and reads its runs. See `extent` for reading entries.
+//! Opens a sealed entry log and reads its index. The `extent` module reads the entries.
 
 use std::io;
 use std::ops::Range;
@@ -11,36 +11,37 @@ use super::format::{FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, Run, SLOT_B
 use super::salvage::{Salvaged, salvage};
 use crate::identity::InstanceId;
 
-/// A sealed log, open for reading. The file stays readable while this exists, also after it was removed.
+/// A sealed entry log that is open for reading. The file stays readable while this value exists, even after
+/// it has been deleted.
 pub(crate) struct Log {
     pub(crate) id: u64,
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
     pub(super) storage: Arc<dyn Storage>,
     pub(super) path: PathBuf,
-    /// Reads go through the page cache.
+    /// The file handle for reads through the page cache.
     pub(super) file: Arc<dyn File>,
     footer: Footer,
-    /// Where the first slot stands, which is the end of the entries.
+    /// File offset of the first slot, which is also the end of the entries.
     slots_at: u64,
-    /// End of the part that holds slots.
+    /// File offset of the runs section, which is also the end of the slots.
     pub(super) runs_at: u64,
-    /// Replaces slots and runs that are damaged.
+    /// An in-memory index that replaces the log's slots and runs if those are damaged.
     rebuilt: Option<Salvaged>,
 }
 
-/// Why a log cannot be opened.
+/// The reason why an entry log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
     Format(#[from] FormatError),
-    #[error("it was written by another bookie, or is another log under this name")]
+    #[error("the entry log belongs to another bookie, or its id does not match its file name")]
     Foreign,
 }
 
-/// Why an entry that the index knows cannot be read. It must never be taken for absent.
+/// The reason why an indexed entry cannot be read. Such an entry must never be reported as absent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreadable {
     #[error("cannot read entry log: {0}")]
@@ -50,7 +51,7 @@ pub(crate) enum Unreadable {
 }
 
 impl OpenError {
-    /// What the operating system said, when that is the cause.
+    /// Returns the underlying I/O error, if there is one.
     pub(crate) fn io(&self) -> Option<&io::Error> {
         match self {
             OpenError::Io(error) => Some(error),
@@ -60,7 +61,8 @@ impl OpenError {
 }
 
 impl Log {
-    /// Opens log number `id` and reads its runs, ascending by (ledger, first entry). Blocks.
+    /// Opens the entry log with the given `id`, and returns it with its runs, sorted by ledger id and first
+    /// entry id. Blocks on disk I/O.
     pub(crate) fn open(
         storage: &Arc<dyn Storage>,
         path: &Path,
@@ -69,7 +71,7 @@ impl Log {
     ) -> Result<(Log, Vec<Run>), OpenError> {
         let file = storage.open_for_long(path)?;
         let bytes = file.len()?;
-        // The index keeps log ids in 32 bits: a log a second for 136 years.
+        // The index stores log ids in 32 bits, which is enough for one log per second for 136 years.
         if bytes < (HEADER_BYTES + FOOTER_BYTES) as u64 || u32::try_from(id).is_err() {
             return Err(FormatError::Damaged.into());
         }
@@ -100,9 +102,9 @@ impl Log {
         Ok((log, runs))
     }
 
-    /// Opens a log whose own index is damaged, by one rebuilt from its entries and kept in memory: 8 bytes an entry and
-    /// 40 a run. False when entries that it once held may be missing. Blocks, for as long as the whole log takes to
-    /// be read.
+    /// Opens an entry log whose index is damaged, by rebuilding the index from its entries. The rebuilt index
+    /// stays in memory and uses 8 bytes per entry and 40 bytes per run. The returned flag is false if entries
+    /// may have been lost. Blocks while the whole log is read.
     pub(crate) fn rebuild(
         storage: &Arc<dyn Storage>,
         path: &Path,
@@ -111,10 +113,16 @@ impl Log {
     ) -> Result<(Log, Vec<Run>, bool), OpenError> {
         let salvaged = salvage(storage, path, id, instance)?;
         for range in &salvaged.unreadable {
-            tracing::error!(log = id, ?range, "no entry can be read from these bytes of an entry log");
+            tracing::error!(
+                log = id,
+                ?range,
+                "a byte range of an entry log holds no readable entry; skipping it while rebuilding the \
+                 index"
+            );
         }
         for (range, error) in &salvaged.failed {
-            tracing::error!(log = id, ?range, %error, "the disk cannot read these bytes of an entry log");
+            tracing::error!(log = id, ?range, %error, "the disk returned an error for a byte range of an entry log; skipping it while rebuilding \
+                 the index");
         }
         let file = storage.open_for_long(path)?;
         let (bytes, entries) = (file.len()?, salvaged.slots.len() as u64 - 1);
@@ -140,7 +148,7 @@ impl Log {
         Ok((log, runs, complete))
     }
 
-    /// Reads the runs again: ascending by (ledger, first entry). Blocks.
+    /// Reads the log's runs, sorted by ledger id and first entry id. Blocks on disk I/O.
     pub(crate) fn runs(&self) -> Result<Vec<Run>, OpenError> {
         if let Some(rebuilt) = &self.rebuilt {
             return Ok(rebuilt.runs.clone());
@@ -154,8 +162,8 @@ impl Log {
         Ok(runs)
     }
 
-    /// Computes the runs' bytes, which version 1 did not store, from the slots. A rotten slot makes them wrong, which
-    /// at most has a log compacted too early or too late.
+    /// Computes the byte length of each run from the slots, because format version 1 does not store it. A
+    /// corrupt slot gives a wrong length, which at worst makes compaction run too early or too late.
     fn measure_runs(&self, runs: &mut [Run]) -> io::Result<()> {
         let mut start = HEADER_BYTES as u64;
         for run in runs {
@@ -167,44 +175,47 @@ impl Log {
         Ok(())
     }
 
-    /// Length of the records, slots and index rows. The rest is the same for every log.
+    /// Returns the total length of the log's records, slots and index rows, excluding the fixed overhead that
+    /// every log has.
     pub(crate) fn content_bytes(&self) -> u64 {
         self.bytes.saturating_sub((HEADER_BYTES + SLOT_BYTES + FOOTER_BYTES) as u64)
     }
 
-    /// The slot that stands at `slot_at`, counted from the first; both as the checked runs have it.
+    /// Converts the file offset of a slot, which must come from a validated run, into its slot number.
     pub(crate) fn slot_of(&self, slot_at: u64) -> u32 {
         let slot = slot_at.checked_sub(self.slots_at).map(|bytes| bytes / SLOT_BYTES as u64);
-        slot.and_then(|slot| u32::try_from(slot).ok()).expect("checked when the log was opened")
+        slot.and_then(|slot| u32::try_from(slot).ok())
+            .expect("the runs were validated when the entry log was opened")
     }
 
-    /// Where a slot stands in the file.
+    /// Returns the file offset of slot number `slot`.
     pub(crate) fn slot_at(&self, slot: u32) -> u64 {
         self.slots_at + u64::from(slot) * SLOT_BYTES as u64
     }
 
-    /// The offset in a slot, unchecked: the start of its entry's record, or in the last slot the end of the entries.
-    /// Blocks.
+    /// Reads the offset stored in a slot, without validating it. The offset is the start of an entry's record
+    /// or, in the last slot, the end of the entries. Blocks on disk I/O.
     pub(crate) fn offset(&self, slot: u32) -> io::Result<u64> {
         let mut offset = [0; SLOT_BYTES];
         self.read_slots(&mut offset, self.slot_at(slot))?;
         Ok(u64::from_be_bytes(offset))
     }
 
-    /// Entries end where the slots begin; in a rebuilt log, at the end of the file.
+    /// Returns the offset at which the entries end: the start of the slots, or the end of the file if the
+    /// index was rebuilt.
     pub(super) fn entries_end(&self) -> u64 {
         if self.rebuilt.is_some() { self.bytes } else { self.slots_at }
     }
 
-    /// Tells that slots in these bytes of the file will be read soon.
-    pub(super) fn expect_slots(&self, bytes: Range<u64>) {
-        // Rebuilt ones are in memory.
+    /// Advises the kernel to prefetch the slots in this byte range of the file.
+    pub(super) fn prefetch_slots(&self, bytes: Range<u64>) {
+        // The slots of a rebuilt index are already in memory.
         if self.rebuilt.is_none() {
             self.file.expect_read(bytes);
         }
     }
 
-    /// Fills `slots` with whole slots from the one at `slot_at` on.
+    /// Fills `slots` with consecutive slots, starting at offset `slot_at`.
     pub(super) fn read_slots(&self, slots: &mut [u8], slot_at: u64) -> io::Result<()> {
         let Some(rebuilt) = &self.rebuilt else { return self.file.read_exact_at(slots, slot_at) };
         let from = usize::try_from(slot_at).unwrap_or(usize::MAX) / SLOT_BYTES;

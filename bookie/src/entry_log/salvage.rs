@@ -1,6 +1,6 @@
-//! Rebuilds the index of a log whose runs, slots or footer are damaged from its entries. The start of a bookie and the
-//! offline tools use it. It must never leave out a stretch of the log without naming it: an entry may have been stored
-//! there.
+//! Rebuilds the index of an entry log from its entries when its runs, slots or footer are damaged. Bookie
+//! startup and the offline tools use this module. Every skipped byte range must be reported, because it may
+//! have held an entry.
 
 use std::io;
 use std::ops::Range;
@@ -14,25 +14,27 @@ use super::reader::OpenError;
 use super::scan::{Scan, Stretch};
 use crate::identity::InstanceId;
 
-/// The index of a log, made from its records.
+/// The index of an entry log, rebuilt from its records.
 #[derive(Debug)]
 pub(crate) struct Salvaged {
-    /// Ascending by (ledger, first entry). `slots_at` is where the first slot would stand if `slots`, written out,
-    /// began at byte 0.
+    /// The runs, sorted by ledger id and first entry id. Each run's `slots_at` is a byte offset into `slots`,
+    /// as if that list were stored at the start of the file.
     pub(crate) runs: Vec<Run>,
-    /// Where each whole record begins, and one more: the end of the last one. From one slot to the next there is the
-    /// whole record, and behind it what is unreadable, if anything.
+    /// The start offset of each valid record, followed by the end offset of the last record. The range
+    /// between two slots holds one valid record, possibly followed by unreadable bytes.
     pub(crate) slots: Vec<u64>,
-    /// Stretches between the entries that hold no whole record, ascending.
+    /// The byte ranges among the entries that hold no valid record, in ascending order.
     pub(crate) unreadable: Vec<Range<u64>>,
-    /// Stretches that the disk itself could not read; they are within `unreadable`, or outside of the entries.
+    /// The byte ranges for which the disk returned an I/O error. Each lies within `unreadable` or outside the
+    /// entries.
     pub(crate) failed: Vec<(Range<u64>, io::Error)>,
-    /// `runs` has every entry that the log was written with: no other entry was ever in it.
+    /// Whether `runs` is known to contain every entry that was written to the log.
     pub(crate) complete: bool,
 }
 
-/// Reads log number `id` from front to back. Damage is no failure; a log of another bookie or a newer version is.
-/// Memory: 8 bytes an entry and 32 a run. Blocks.
+/// Scans a whole entry log and rebuilds its index. Damage is reported in the result; a log from another
+/// bookie or with a newer format version is an error. Memory use grows with the number of entries (8 bytes
+/// each) and runs (40 bytes each). Blocks on disk I/O.
 pub(crate) fn salvage(
     storage: &Arc<dyn Storage>,
     path: &Path,

@@ -1,12 +1,12 @@
-//! Reads the entries of a log from its first to its last byte without trusting its index: the checksum of each record
-//! covers the log's id, its own offset, its length and its body. Bytes between two whole records are reported as
-//! unreadable. Index and footer only help to find the next whole record sooner.
+//! Scans an entry log from start to end without trusting its index. This is possible because each record's
+//! checksum covers the log id and the record's offset, length and body. Bytes between two valid records are
+//! reported as unreadable. The index and the footer only speed up the search for the next valid record.
 //!
-//! Salvage and the offline tools use it. It must never report a record whose checksum is wrong, and never pass over a
-//! byte without reporting it.
+//! Index rebuilding and the offline tools use this module. A scan must never return a record with a wrong
+//! checksum, and must never skip a byte without reporting it.
 //!
-//! Without an index, bytes in a body could pass for a record only if the writer of the entry knew log and offset
-//! beforehand, and only if the record around them is damaged.
+//! Bytes inside an entry body could be mistaken for a record only if the enclosing record is damaged and the
+//! client knew the log id and the offset in advance.
 
 use std::io;
 use std::ops::Range;
@@ -25,39 +25,40 @@ use super::reader::OpenError;
 use super::window::Window;
 use crate::identity::InstanceId;
 
-/// A body begins with both ids.
+/// Minimum size of an entry body, which starts with the ledger id and the entry id.
 const BODY_BYTES_MIN: usize = 16;
 
-/// The longest entry that a server can be configured to take.
+/// The largest entry size that a bookie can be configured to accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Body sizes up to which the next record is searched for where no slot names it: a random length is nearly always a
-/// long one, so that a first search for short records saves checksums.
+/// Maximum body sizes for the successive searches for the next record when no slot points to it. Garbage
+/// nearly always decodes to a large length, so searching for short records first avoids most checksum work.
 const RESYNC_BODY_BYTES: [usize; 2] = [1 << 20, BODY_BYTES_MAX];
 
-/// Bytes that the searches of one scan may checksum, so that a log full of garbage does not take hours.
+/// Maximum number of bytes that one scan may checksum while searching for records, so that a log full of
+/// garbage does not take hours to scan.
 const RESYNC_BUDGET_BYTES: u64 = 4 << 30;
 
-/// What comes next in a log.
+/// The next item found by a scan of an entry log.
 #[derive(Debug)]
 pub(crate) enum Stretch {
     Entry(Found),
-    /// Bytes that are no whole record. Never empty.
+    /// A non-empty byte range that holds no valid record.
     Unreadable(Range<u64>),
 }
 
-/// A whole entry.
+/// An entry with a valid checksum, found by a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) ledger: LedgerId,
     pub(crate) entry: EntryId,
-    /// Where its record stands in the file.
+    /// File offset of the entry's record.
     pub(crate) offset: u64,
     pub(crate) body: Bytes,
 }
 
 impl Found {
-    /// Where its record ends.
+    /// Returns the file offset at which the entry's record ends.
     pub(crate) fn end(&self) -> u64 {
         self.offset + (ENTRY_HEADER_BYTES + self.body.len()) as u64
     }
@@ -67,13 +68,13 @@ impl Found {
     }
 }
 
-/// See the module.
+/// A sequential scan of an entry log that verifies every record and does not rely on the log's index.
 pub(crate) struct Scan {
     log: u64,
     window: Window,
     header_whole: bool,
     footer: Option<Footer>,
-    /// Starts of records as the slots name them, ascending; unchecked. Read when first needed.
+    /// The record offsets stored in the slots, sorted but not validated. Loaded on first use.
     slots: Option<Vec<u64>>,
     offset: u64,
     last: Option<(LedgerId, EntryId)>,
@@ -82,8 +83,8 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// Begins at the first entry. Fails for a log of another bookie or a newer version, as far as header or footer can
-    /// still tell; damage is no failure. Blocks.
+    /// Starts a scan at the first entry. Fails if an intact header or footer shows that the log belongs to
+    /// another bookie or has a newer format version. Damage is not an error. Blocks on disk I/O.
     pub(crate) fn open(
         storage: &Arc<dyn Storage>,
         path: &Path,
@@ -92,7 +93,7 @@ impl Scan {
     ) -> Result<Scan, OpenError> {
         let mut window = Window::new(storage.open(path)?)?;
         let checked = |found: Result<(InstanceId, u64), FormatError>| match found {
-            Ok(whose) if whose != (instance, log) => Err(OpenError::Foreign),
+            Ok(owner) if owner != (instance, log) => Err(OpenError::Foreign),
             Ok(_) => Ok(true),
             Err(FormatError::Damaged) => Ok(false),
             Err(newer) => Err(newer.into()),
@@ -109,7 +110,7 @@ impl Scan {
             log,
             window,
             header_whole,
-            // A footer whose numbers contradict each other is not used.
+            // A footer with inconsistent fields is ignored.
             footer: footer.ok().filter(|footer| footer.slots_at().is_some()),
             slots: None,
             offset: HEADER_BYTES as u64,
@@ -123,7 +124,7 @@ impl Scan {
         self.header_whole
     }
 
-    /// The checked footer, when it is whole.
+    /// Returns the log's footer, if it is valid.
     pub(crate) fn footer(&self) -> Option<&Footer> {
         self.footer.as_ref()
     }
@@ -132,12 +133,14 @@ impl Scan {
         self.window.file_bytes()
     }
 
-    /// Where the entries end by the footer; without one, where the file does.
+    /// Returns the offset at which the entries end according to the footer, or the file size if there is no
+    /// valid footer.
     pub(crate) fn entries_end(&self) -> u64 {
         self.limit()
     }
 
-    /// The ids in a damaged record that takes exactly the unreadable `range`, by its own length. Unchecked.
+    /// Returns the unverified ledger id and entry id of a damaged record, if the record's length field
+    /// matches the unreadable `range` exactly.
     pub(crate) fn claimed_ids(&mut self, range: &Range<u64>) -> io::Result<Option<(LedgerId, EntryId)>> {
         if self.claimed_end(range.start)? != Some(range.end) {
             return Ok(None);
@@ -146,18 +149,20 @@ impl Scan {
         Ok(ids.map(|mut ids| (LedgerId(ids.get_u64()), EntryId(ids.get_u64()))))
     }
 
-    /// Whether the scan ended exactly where footer or slots say that the entries end. Otherwise the log was cut, or its
-    /// index is too damaged to tell.
+    /// Returns whether the scan ended exactly at the end of the entries, as given by the footer or the slots.
+    /// If not, the log is truncated or its index is too damaged to confirm the end.
     pub(crate) fn end_known(&self) -> bool {
         self.end_known
     }
 
-    /// Stretches that the disk could not read since the last call; their entries come as unreadable too.
+    /// Returns the byte ranges for which the disk has returned I/O errors since the last call. The scan also
+    /// reports their entries as unreadable.
     pub(crate) fn take_failed(&mut self) -> Vec<(Range<u64>, io::Error)> {
         self.window.take_failed()
     }
 
-    /// The next entry or unreadable stretch, in file order; `None` at the end of the entries. Blocks.
+    /// Returns the next entry or unreadable byte range in file order, or `None` at the end of the entries.
+    /// Blocks on disk I/O.
     pub(crate) fn next(&mut self) -> io::Result<Option<Stretch>> {
         if self.at_end(self.offset)? {
             self.end_known = true;
@@ -173,16 +178,17 @@ impl Scan {
         }
         let from = self.offset;
         self.offset = self.resync()?;
-        assert!(self.offset > from, "a scan always moves on");
+        assert!(self.offset > from, "a scan must advance past an unreadable record");
         Ok(Some(Stretch::Unreadable(from..self.offset)))
     }
 
-    /// No record reaches beyond this.
+    /// Returns the offset beyond which no record can extend.
     fn limit(&self) -> u64 {
         self.footer.as_ref().and_then(Footer::slots_at).unwrap_or_else(|| self.window.file_bytes())
     }
 
-    /// Whether the entries end at `offset`: by the footer, else because a list of slots begins there.
+    /// Returns whether the entries end at `offset`, according to the footer or, without a footer, because the
+    /// slots start there.
     fn at_end(&mut self, offset: u64) -> io::Result<bool> {
         if self.footer.is_some() {
             return Ok(offset == self.limit());
@@ -190,8 +196,9 @@ impl Scan {
         self.slots_begin_at(offset)
     }
 
-    /// Whether the list of slots begins at `offset`: slots name the records from the first one, right after the header,
-    /// up to their own beginning. Nothing else in a log looks like this.
+    /// Returns whether the slots section starts at `offset`. That section is an ascending list of offsets
+    /// that starts with the end of the header and ends with `offset` itself, a pattern that occurs nowhere
+    /// else in a log.
     fn slots_begin_at(&mut self, offset: u64) -> io::Result<bool> {
         let mut previous = 0;
         let mut at = offset;
@@ -210,7 +217,7 @@ impl Scan {
         Ok(false)
     }
 
-    /// The record at `offset`, when it is whole and follows the last one in order.
+    /// Returns the record at `offset` if it is valid and sorts after the previous record.
     fn record_at(&mut self, offset: u64, body_bytes_max: usize) -> io::Result<Option<Found>> {
         let limit = self.limit();
         let Some(head) = self.window.peek(offset, ENTRY_HEADER_BYTES + BODY_BYTES_MIN)? else {
@@ -231,7 +238,8 @@ impl Scan {
         Ok(body.map(|body| Found { ledger: id.0, entry: id.1, offset, body }))
     }
 
-    /// Where the next whole record, or the end, lies behind the unreadable place at the current offset.
+    /// Returns the offset of the next valid record after the unreadable record at the current offset, or the
+    /// end of the entries if there is none.
     fn resync(&mut self) -> io::Result<u64> {
         let from = self.offset;
         let (mut bound, by_slot) = self.next_by_slots(from)?;
@@ -244,8 +252,8 @@ impl Scan {
         Ok(bound)
     }
 
-    /// The first place behind `from` where a slot says a whole record begins, and whether it is the very next slot;
-    /// without any, the limit.
+    /// Returns the first offset after `from` at which a slot points to a valid record, and whether that is
+    /// the very next slot. Returns the end of the entries if there is no such slot.
     fn next_by_slots(&mut self, from: u64) -> io::Result<(u64, bool)> {
         let limit = self.limit();
         if self.slots.is_none() {
@@ -266,7 +274,7 @@ impl Scan {
         self.slots.as_deref().unwrap_or_default()
     }
 
-    /// All slots, sorted; none when the footer does not tell where they are.
+    /// Reads all slots and returns them sorted. The list is empty if there is no valid footer to locate them.
     fn read_slots(&mut self) -> io::Result<Vec<u64>> {
         let Some(footer) = self.footer else { return Ok(Vec::new()) };
         let mut at = self.limit();
@@ -281,14 +289,14 @@ impl Scan {
         Ok(slots)
     }
 
-    /// Where the damaged record at `offset` says it ends.
+    /// Returns the end offset of the damaged record at `offset`, according to its unverified length field.
     fn claimed_end(&mut self, offset: u64) -> io::Result<Option<u64>> {
         let head = self.window.peek(offset, ENTRY_HEADER_BYTES)?;
         Ok(head.map(|head| offset + ENTRY_HEADER_BYTES as u64 + u64::from((&head[4..]).get_u32())))
     }
 
-    /// The first place in `range` where a whole record with a body up to this length, or the list of slots, begins;
-    /// else the range's end.
+    /// Returns the first offset in `range` at which either the slots section or a valid record with a body of
+    /// at most `body_bytes_max` starts. Returns the end of the range if there is none.
     fn search(&mut self, range: Range<u64>, body_bytes_max: usize) -> io::Result<u64> {
         for offset in range.clone() {
             let Some(mut head) = self.window.peek(offset, ENTRY_HEADER_BYTES)? else { break };

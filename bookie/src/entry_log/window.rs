@@ -1,5 +1,6 @@
-//! Reads a file sequentially in large chunks, and gives access to any stretch of it. Sectors that the disk cannot read
-//! appear as zeros, and are reported. It must never serve the engine's reads, which have to fail on an I/O error.
+//! Reads a file sequentially in large chunks and provides access to any byte range. Sectors that the disk
+//! cannot read are returned as zeros and recorded as failed. This reader must never serve client reads, which
+//! have to fail on an I/O error.
 
 use std::io;
 use std::ops::Range;
@@ -8,16 +9,16 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magnetar_common::storage::File;
 
-/// Read size: large enough for full device bandwidth.
+/// Size of one read, large enough to reach the disk's full bandwidth.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The unit in which unreadable bytes are skipped.
+/// Size of the blocks in which a failed read is retried and unreadable bytes are skipped.
 const PIECE_BYTES: u64 = 4096;
 
 pub(crate) struct Window {
     file: Arc<dyn File>,
     file_bytes: u64,
-    /// Offset in the file of the first byte of `chunk`.
+    /// File offset of the first byte of `chunk`.
     at: u64,
     chunk: Bytes,
     failed: Vec<(Range<u64>, io::Error)>,
@@ -33,22 +34,24 @@ impl Window {
         self.file_bytes
     }
 
-    /// Stretches that the disk could not read so far, in the order they were met.
+    /// Returns and clears the byte ranges that the disk could not read, in the order in which they were
+    /// encountered.
     pub(crate) fn take_failed(&mut self) -> Vec<(Range<u64>, io::Error)> {
         std::mem::take(&mut self.failed)
     }
 
-    /// The `len` bytes at `offset`; `None` when the file ends before. An error means that the file shrank meanwhile.
+    /// Returns the `len` bytes at `offset`, or `None` if the range extends past the end of the file. An error
+    /// means that the file has shrunk since it was opened.
     pub(crate) fn view(&mut self, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
         Ok(self.locate(offset, len)?.map(|at| self.chunk.slice(at..at + len)))
     }
 
-    /// Like [`Window::view`], for a look at a few bytes.
+    /// Returns bytes like [`Window::view`], but as a borrowed slice, which is cheaper for short ranges.
     pub(crate) fn peek(&mut self, offset: u64, len: usize) -> io::Result<Option<&[u8]>> {
         Ok(self.locate(offset, len)?.map(|at| &self.chunk[at..at + len]))
     }
 
-    /// Reads a stretch if necessary; returns its place in the chunk.
+    /// Loads the byte range into the current chunk if necessary, and returns its position within the chunk.
     fn locate(&mut self, offset: u64, len: usize) -> io::Result<Option<usize>> {
         match offset.checked_add(len as u64) {
             Some(end) if end <= self.file_bytes => {}
@@ -93,7 +96,7 @@ impl Window {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error),
                 Err(error) => {
                     piece.fill(0);
-                    self.give_up(at..at + size as u64, error);
+                    self.record_failure(at..at + size as u64, error);
                 }
                 Ok(()) => {}
             }
@@ -102,7 +105,7 @@ impl Window {
         Ok(())
     }
 
-    fn give_up(&mut self, range: Range<u64>, error: io::Error) {
+    fn record_failure(&mut self, range: Range<u64>, error: io::Error) {
         match self.failed.last_mut() {
             Some((last, _)) if last.end == range.start => last.end = range.end,
             Some((last, _)) if last.contains(&range.start) => {}

@@ -1,9 +1,10 @@
-//! Writes one entry log. A log under its final name is sealed: durable, and never changed.
+//! Writes one entry log. A log that has its final file name is sealed, which means that it is durable and
+//! immutable.
 //!
-//! Logs are written past the page cache, in whole chunks; the last one is padded, and the padding cut off before the
-//! sync. Through the page cache, dirty pages would pile up and hold up the journal's syncs. What `entry_log::measure`
-//! shows of durable 4 KiB writes to a journal beside logs written without a pause (two cores that others used too, at
-//! real-time priority; ext4 on a virtio disk), in µs:
+//! Logs are written with direct I/O in whole chunks. The last chunk is padded, and the padding is truncated
+//! before the sync. Buffered writes would accumulate dirty pages that delay journal syncs. The table shows
+//! the latency in µs of durable 4 KiB journal writes while logs are written continuously, as measured by
+//! `entry_log::measure` (two shared cores, real-time priority, ext4 on a virtio disk):
 //!
 //! | logs | MB/s | p50 | p99 | p99.9 | max |
 //! |---|---|---|---|---|---|
@@ -12,8 +13,8 @@
 //! | direct, 256 KiB | 485 | 371 | 1519 | 17957 | 28454 |
 //! | direct, 64 KiB | 307 | 306 | 662 | 20825 | 36802 |
 //!
-//! The median grows by the time of one chunk, for which the journal may have to wait. Smaller chunks cost a third of
-//! the bandwidth, so a flush uses them only while it has time.
+//! The median rises by the time to write one chunk, because the journal may have to wait for that write.
+//! Smaller chunks cost a third of the bandwidth, so a flush uses them only when it has time to spare.
 
 use std::io;
 use std::path::Path;
@@ -28,19 +29,22 @@ use super::format::{
     ENTRY_HEADER_BYTES, Footer, Run, SLOT_BYTES, VERSION, encode_header, encode_runs, entry_header,
     file_name, temporary_name,
 };
-use crate::files::create_direct_afresh;
+use crate::files::create_direct_replacing;
 use crate::identity::InstanceId;
 
-/// Write size: large enough for full device bandwidth, small enough not to hold up the journal's syncs for long.
+/// Size of one entry log write: large enough to reach the disk's full bandwidth, and small enough not to
+/// delay journal syncs for long.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
 const _: () = assert!(CHUNK_BYTES.is_multiple_of(ALIGNMENT));
 
-/// Called after a chunk with the bytes written so far. May block; returns the size of the next chunk.
+/// A pacing callback that is called after each chunk with the number of bytes written so far. It may block,
+/// and returns the size of the next chunk.
 pub(crate) type Pace<'a> = &'a dyn Fn(u64) -> usize;
 
-/// Writes log number `log` into `dir` from entries in ascending (ledger, entry) order without duplicates, and returns
-/// its size in bytes. The log is durable under its name when this returns. Blocks.
+/// Writes an entry log with id `log` to `dir` and returns its size in bytes. `entries` must be sorted by
+/// ledger id and entry id, without duplicates. The log is durable under its final name when this returns.
+/// Blocks on disk I/O.
 #[cfg(test)]
 pub(crate) fn write(
     storage: &Arc<dyn Storage>,
@@ -54,25 +58,26 @@ pub(crate) fn write(
     writer.seal(storage, dir)
 }
 
-/// A log that is being written, a part at a time. Dropped before it is finished, it leaves its file.
+/// An incremental writer of one entry log. Dropping an unfinished writer leaves its temporary file on disk.
 pub(crate) struct Writer {
     instance: InstanceId,
     log: u64,
     out: Output,
     slots: Vec<u64>,
-    /// Their `slots_at` is an index until the log is sealed: only then is the offset of the slots known.
+    /// The runs written so far. Until the log is finished, each `slots_at` holds a slot number, because the
+    /// file offset of the slots is not yet known.
     runs: Vec<Run>,
 }
 
 impl Writer {
-    /// Begins log number `log` in the file `path`, in place of one that is there. Blocks.
+    /// Starts writing the entry log with id `log` at `path`, replacing any existing file. Blocks on disk I/O.
     pub(crate) fn create(
         storage: &Arc<dyn Storage>,
         path: &Path,
         instance: InstanceId,
         log: u64,
     ) -> io::Result<Writer> {
-        let file = create_direct_afresh(&**storage, path)?;
+        let file = create_direct_replacing(&**storage, path)?;
         let mut out = Output {
             file,
             flushed: 0,
@@ -83,7 +88,8 @@ impl Writer {
         Ok(Writer { instance, log, out, slots: Vec::new(), runs: Vec::new() })
     }
 
-    /// Adds an entry, which must follow all those before it in (ledger, entry) order. Blocks.
+    /// Appends an entry, which must sort after all earlier entries by ledger id and entry id. Blocks on disk
+    /// I/O.
     pub(crate) fn add(&mut self, ledger: LedgerId, entry: EntryId, body: &Bytes) -> io::Result<()> {
         let offset = self.out.position();
         let bytes = (ENTRY_HEADER_BYTES + body.len()) as u64;
@@ -95,7 +101,7 @@ impl Writer {
             last => {
                 assert!(
                     last.is_none_or(|run| (run.ledger, run.last()) < (ledger, entry)),
-                    "entries come sorted"
+                    "entries must be added to an entry log in ascending order"
                 );
                 let slots_at = self.slots.len() as u64;
                 self.runs.push(Run { ledger, first: entry, count: 1, slots_at, bytes });
@@ -106,7 +112,7 @@ impl Writer {
         self.out.put(body)
     }
 
-    /// Adds entries as [`add`](Self::add) does. Blocks.
+    /// Appends each entry with [`add`](Self::add). Blocks on disk I/O.
     pub(crate) fn add_all(
         &mut self,
         mut entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
@@ -114,7 +120,8 @@ impl Writer {
         entries.try_for_each(|(ledger, entry, body)| self.add(ledger, entry, &body))
     }
 
-    /// Adds entries as [`add`](Self::add) does, at a pace. Blocks.
+    /// Appends each entry with [`add`](Self::add), and calls `pace` whenever a chunk has been written. Blocks
+    /// on disk I/O.
     pub(crate) fn add_paced(
         &mut self,
         entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
@@ -131,8 +138,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Completes the log, which was begun in `dir` under its [temporary name](temporary_name), and returns its size in
-    /// bytes. It is durable under its own name when this returns. Blocks.
+    /// Finishes the log, renames it from its [temporary name](temporary_name) in `dir` to its final name, and
+    /// returns its size in bytes. The log is durable under the final name when this returns. Blocks on disk
+    /// I/O.
     pub(crate) fn seal(self, storage: &Arc<dyn Storage>, dir: &Path) -> io::Result<u64> {
         let log = self.log;
         let bytes = self.finish()?;
@@ -141,7 +149,7 @@ impl Writer {
         Ok(bytes)
     }
 
-    /// Completes the log and returns its size in bytes; its content is durable when this returns. Blocks.
+    /// Writes the index and the footer, syncs the file, and returns its size in bytes. Blocks on disk I/O.
     pub(crate) fn finish(self) -> io::Result<u64> {
         let Writer { instance, log, mut out, mut slots, mut runs } = self;
         let entries = slots.len() as u64;
@@ -165,11 +173,12 @@ impl Writer {
     }
 }
 
-/// The file being written. Every write but the last is one whole chunk, so that offsets stay aligned.
+/// The buffered output file of an entry log. Every write except the last is one whole chunk, so that offsets
+/// stay aligned for direct I/O.
 struct Output {
     file: Arc<dyn File>,
     flushed: u64,
-    /// A multiple of [`ALIGNMENT`], and no less than what `chunk` holds.
+    /// Size of the next write. Always a multiple of [`ALIGNMENT`], and at least the length of `chunk`.
     chunk_bytes: usize,
     chunk: AlignedBuffer,
 }
@@ -197,7 +206,8 @@ impl Output {
         Ok(())
     }
 
-    /// Writes the last chunk padded, and cuts the padding off: the footer must end at the end of the file.
+    /// Writes the last chunk with padding, truncates the padding so that the footer ends the file, and syncs
+    /// the file.
     fn finish(mut self) -> io::Result<()> {
         let bytes = self.position();
         if !self.chunk.is_empty() {
@@ -220,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_log_around_the_size_of_a_chunk_is_durable_to_its_last_byte_and_no_longer() {
-        // One entry has one slot and the end.
+        // A log with one entry has two slots: one for the entry and one for the end of the entries.
         let around = HEADER_BYTES + ENTRY_HEADER_BYTES + 2 * SLOT_BYTES + RUN_BYTES + FOOTER_BYTES;
         for total in
             [CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, CHUNK_BYTES + ALIGNMENT, 5 * CHUNK_BYTES / 2]

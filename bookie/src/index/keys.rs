@@ -1,52 +1,52 @@
-//! Master keys, each stored once: all ledgers of Pulsar have the same one.
+//! Stores each distinct master key once, because all of Pulsar's ledgers share the same key.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 
-/// A key's place in [`Keys`], counted from 1, so that `Option` takes no more memory.
+/// The index of a master key in [`Keys`]. Indexes start at 1, so that `Option<KeyId>` needs no extra space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KeyId(NonZeroU32);
 
 impl KeyId {
-    fn of(place: usize) -> Self {
-        let place = u32::try_from(place + 1).expect("memory ends before 2^32 keys");
-        KeyId(NonZeroU32::new(place).expect("one was added"))
+    fn of(index: usize) -> Self {
+        let index = u32::try_from(index + 1).expect("memory runs out before there are 2^32 master keys");
+        KeyId(NonZeroU32::new(index).expect("an index plus one is never zero"))
     }
 
-    fn place(self) -> usize {
+    fn index(self) -> usize {
         self.0.get() as usize - 1
     }
 }
 
 #[derive(Debug)]
-struct Held {
+struct CountedKey {
     key: [u8; 20],
     ledgers: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    held: Vec<Held>,
+    held: Vec<CountedKey>,
     ids: HashMap<[u8; 20], KeyId>,
-    /// Places that no ledger uses any more.
+    /// Unused indexes in `held`, available for reuse.
     free: Vec<KeyId>,
 }
 
 impl Keys {
     pub(super) fn get(&self, id: KeyId) -> &[u8; 20] {
-        &self.held[id.place()].key
+        &self.held[id.index()].key
     }
 
-    /// Stores a key, or counts one more ledger that has it.
+    /// Stores a key, or increments its reference count if it is already stored.
     pub(super) fn hold(&mut self, key: &[u8; 20]) -> KeyId {
         if let Some(id) = self.ids.get(key) {
-            self.held[id.place()].ledgers += 1;
+            self.held[id.index()].ledgers += 1;
             return *id;
         }
-        let held = Held { key: *key, ledgers: 1 };
+        let held = CountedKey { key: *key, ledgers: 1 };
         let id = match self.free.pop() {
             Some(id) => {
-                self.held[id.place()] = held;
+                self.held[id.index()] = held;
                 id
             }
             None => {
@@ -58,9 +58,9 @@ impl Keys {
         id
     }
 
-    /// Counts one ledger less; the last one frees the key.
+    /// Decrements a key's reference count, and removes the key when the count reaches zero.
     pub(super) fn release(&mut self, id: KeyId) {
-        let held = &mut self.held[id.place()];
+        let held = &mut self.held[id.index()];
         held.ledgers -= 1;
         if held.ledgers == 0 {
             self.ids.remove(&held.key);

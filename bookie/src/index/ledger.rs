@@ -1,4 +1,4 @@
-//! What is known of one ledger.
+//! Defines the in-memory state of one ledger.
 
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -6,34 +6,35 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use super::keys::KeyId;
 use super::runs::Runs;
 
-/// A ledger's state; its facts only accumulate. Kept small: see the module above.
+/// The state of one ledger. The master key and the fence are never cleared, and the LAC only grows. The
+/// struct is kept small because a bookie may hold millions of ledgers.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(super) id: LedgerId,
     pub(super) runs: Runs,
-    /// See [`Ledger::fenced`]; [`NOT_FENCED`] when it is not.
+    /// The journal sequence number of the fence record, or [`NOT_FENCED`]; see [`Ledger::fenced`].
     fenced: u64,
-    /// One more than the highest entry id accepted here, 0 when there is none.
+    /// The highest accepted entry id plus one, or 0 if there is no entry.
     entries_end: u64,
-    /// One more than the highest LAC heard of, 0 when there is none.
+    /// The highest LAC received plus one, or 0 if none was received.
     confirmed_end: u64,
-    rare: Option<Box<Rare>>,
-    /// Fixed by the first add or fence.
+    rare: Option<Box<RareFields>>,
+    /// The master key, which is set by the first add or fence.
     key: Option<KeyId>,
-    /// The checkpoint is out of date for this ledger.
+    /// Whether this ledger has changed since the last checkpoint.
     changed: bool,
 }
 
-/// What few ledgers have.
+/// Fields that few ledgers use, boxed to keep [`Ledger`] small.
 #[derive(Debug, Default)]
-struct Rare {
+struct RareFields {
     explicit_lac: Option<Bytes>,
     deleted_ms: Option<u64>,
 }
 
 const NOT_FENCED: u64 = u64::MAX;
 
-// The module's comment states these sizes.
+// The documentation of the `index` module quotes these sizes.
 const _: () = assert!(size_of::<Ledger>() == 72 && size_of::<super::Part>() == 24);
 
 impl Ledger {
@@ -50,17 +51,17 @@ impl Ledger {
         }
     }
 
-    /// Whether the checkpoint is out of date for this ledger.
+    /// Returns whether this ledger has changed since the last checkpoint.
     pub(super) fn is_changed(&self) -> bool {
         self.changed
     }
 
-    /// Notes that the checkpoint is up to date.
-    pub(super) fn recorded(&mut self) {
+    /// Marks this ledger as unchanged after its row has been added to a checkpoint.
+    pub(super) fn mark_checkpointed(&mut self) {
         self.changed = false;
     }
 
-    /// Notes that the checkpoint is out of date.
+    /// Marks this ledger as changed, so that the next checkpoint includes it.
     pub(super) fn mark_changed(&mut self) {
         self.changed = true;
     }
@@ -82,7 +83,8 @@ impl Ledger {
         &self.runs
     }
 
-    /// Journal sequence of the fence record (0: durable before this start); a fenced ledger takes no ordinary adds.
+    /// Returns the journal sequence number of the ledger's fence record, or `None` if the ledger is not
+    /// fenced. 0 means that the fence was already durable at startup. A fenced ledger rejects ordinary adds.
     pub(crate) fn fenced(&self) -> Option<u64> {
         (self.fenced != NOT_FENCED).then_some(self.fenced)
     }
@@ -92,22 +94,22 @@ impl Ledger {
         self.fenced = sequence;
     }
 
-    /// Highest entry id accepted here.
+    /// Returns the highest entry id that this bookie has accepted for the ledger.
     pub(crate) fn last_entry(&self) -> Option<EntryId> {
         self.entries_end.checked_sub(1).map(EntryId)
     }
 
-    /// Notes an accepted entry.
+    /// Raises the ledger's highest entry id to `entry`.
     pub(crate) fn note_entry(&mut self, entry: EntryId) {
         self.entries_end = self.entries_end.max(entry.0.saturating_add(1));
     }
 
-    /// Highest LAC that any add carried or that was written explicitly.
+    /// Returns the highest LAC received, either in an add or as an explicit LAC.
     pub(crate) fn last_add_confirmed(&self) -> Option<EntryId> {
         self.confirmed_end.checked_sub(1).map(EntryId)
     }
 
-    /// Notes a LAC that an add carried.
+    /// Raises the ledger's LAC to `lac`. A lower value is ignored.
     pub(crate) fn note_last_add_confirmed(&mut self, lac: Option<EntryId>) {
         let end = lac.map_or(0, |lac| lac.0.saturating_add(1));
         self.changed |= end > self.confirmed_end;
@@ -123,7 +125,8 @@ impl Ledger {
         self.rare.get_or_insert_default().explicit_lac = Some(body);
     }
 
-    /// When a fenced ledger was deleted (Unix time, ms): it has no entries, and is remembered only to refuse adds.
+    /// Returns the deletion time in Unix milliseconds if this is a tombstone. A tombstone is a deleted,
+    /// fenced ledger that has no entries and is kept only to reject adds.
     pub(crate) fn deleted_ms(&self) -> Option<u64> {
         self.rare.as_ref()?.deleted_ms
     }

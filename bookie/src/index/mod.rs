@@ -1,14 +1,18 @@
-//! The ledger table: what this bookie knows of each ledger, and in which logs its entries lie. The engine owns it
-//! behind its lock; the start rebuilds it from the checkpoint, the logs' runs and the journal. It must never say that
-//! an entry is absent when it is only unreadable: it knows places, not contents.
+//! The ledger table, which holds each ledger's state and the locations of its entries in entry logs. The
+//! engine lock protects the table. Startup rebuilds it from the checkpoint, the runs of the entry logs and
+//! the journal. The table stores only locations, not contents, and must never report an unreadable entry as
+//! absent.
 //!
-//! It also knows at any moment exactly how much of each log is live: a deleted or replaced entry counts as dead at
-//! once.
+//! The table also tracks exactly how much of each entry log is live. A deleted or overwritten entry counts as
+//! dead immediately.
 //!
-//! Memory, measured with a million ledgers (`tests.rs`): 109 bytes a ledger with its entries in one log (72 of them are
-//! [`Ledger`], with its only [`Part`] inside; the rest are hash maps), 95 more when a second log comes, then 24 to 29 a
-//! log: 252 with 4 logs, 398 with 10. Nothing an entry. A master key is kept once, however many ledgers have it; where
-//! each ledger has its own, it is 77 bytes more.
+//! Memory use, measured with a million ledgers (see `tests.rs`):
+//! - A ledger whose entries are in one log uses 109 bytes: 72 for [`Ledger`] with its single inline [`Part`],
+//!   and the rest for hash maps.
+//! - A second log adds 95 bytes, and each further log adds 24 to 29 bytes (252 in total with 4 logs, and 398
+//!   with 10).
+//! - Individual entries use no memory.
+//! - Identical master keys are stored once. A ledger with its own key uses 77 more bytes.
 
 mod keys;
 mod ledger;
@@ -25,27 +29,27 @@ use self::keys::Keys;
 pub(crate) use self::ledger::Ledger;
 pub(crate) use self::part::{Offsets, Part, Slot};
 use self::table::Table;
-pub(crate) use self::usage::LogUse;
+pub(crate) use self::usage::LogUsage;
 use self::usage::Usage;
 use crate::checkpoint::LedgerRow;
 use crate::entry_log::{Log, Run};
 
-/// All ledgers of the bookie.
+/// The table of all ledgers on this bookie.
 #[derive(Debug, Default)]
 pub(crate) struct Ledgers {
     table: Table,
     keys: Keys,
     usage: Usage,
-    /// Forgotten ledgers that a checkpoint may still name.
+    /// Removed ledgers that the last checkpoint may still list.
     gone: Vec<LedgerId>,
 }
 
-/// The ledger was first seen with another master key.
+/// The error returned when a request's master key differs from the ledger's recorded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WrongKey;
 
 impl Ledgers {
-    /// All known ledgers, with those that are remembered only to refuse adds.
+    /// Returns the number of ledgers, including the tombstones of deleted ledgers.
     pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
@@ -54,12 +58,13 @@ impl Ledgers {
         self.table.get(ledger)
     }
 
-    /// The ledger, made known if it was not.
+    /// Returns the ledger, creating it if it does not exist.
     pub(crate) fn ensure(&mut self, ledger: LedgerId) -> &mut Ledger {
         self.table.ensure(ledger)
     }
 
-    /// The ledger, made known if it was not, and whether `key` became its master key just now.
+    /// Checks `key` against the ledger's master key, creating the ledger if it does not exist. Returns the
+    /// ledger, and whether this call set its master key.
     pub(crate) fn admit(
         &mut self,
         ledger: LedgerId,
@@ -76,26 +81,28 @@ impl Ledgers {
         }
     }
 
-    /// Makes `key` the ledger's master key, unless it has one.
+    /// Sets the ledger's master key to `key`, unless the ledger already has one.
     pub(crate) fn restore_key(&mut self, ledger: LedgerId, key: &[u8; 20]) {
-        // A journal cannot contradict the checkpoint: an add with another key was refused.
+        // A key mismatch is ignored. The journal cannot contradict the checkpoint, because an add with a
+        // different key is rejected before it is journalled.
         let _ = self.admit(ledger, key);
     }
 
-    /// The ledger of a run, unless it was deleted. A ledger is known from before its first entry is flushed until it is
-    /// deleted, so runs of unknown ledgers are dead.
+    /// Returns the ledger that `run` belongs to, or `None` if the ledger was deleted. A ledger is in the
+    /// table from before its first flush until its deletion, so runs of unknown ledgers are dead.
     fn alive(&self, run: &Run) -> Option<&Ledger> {
         self.table.get(run.ledger).filter(|ledger| ledger.deleted_ms().is_none())
     }
 
-    /// The slots whose offsets [`Ledgers::add_runs`] needs for these runs.
+    /// Returns the slots whose offsets [`Ledgers::add_runs`] needs in order to trim parts that overlap these
+    /// runs.
     pub(crate) fn slots_to_cut(&self, log: &Log, runs: &[Run]) -> Vec<Slot> {
         let ledgers = runs.iter().filter_map(|run| Some((run, self.alive(run)?)));
         ledgers.flat_map(|(run, ledger)| ledger.runs.slots_to_cut(Part::new(log, run))).collect()
     }
 
-    /// Adds the runs of a log. Of an entry that several logs hold, the copy in the log with the highest id counts.
-    /// Where an offset is missing, the bytes on both sides of a cut are estimated.
+    /// Adds the runs of an entry log to the index. If several logs hold an entry, the copy in the log with
+    /// the highest id wins. If `offsets` is missing a slot, the sizes of the trimmed parts are estimated.
     pub(crate) fn add_runs(&mut self, log: &Log, runs: &[Run], offsets: &Offsets) {
         for run in runs {
             if self.alive(run).is_some() {
@@ -106,7 +113,7 @@ impl Ledgers {
         }
     }
 
-    /// Moves entries to `log`, which holds a copy of live entries of the logs `from`.
+    /// Points the index at `log` for the entries that compaction has copied to it from the logs in `from`.
     pub(crate) fn move_runs(&mut self, log: &Log, runs: &[Run], from: &[u64]) {
         for run in runs {
             if let Some(ledger) = self.table.get_mut(run.ledger) {
@@ -115,7 +122,7 @@ impl Ledgers {
         }
     }
 
-    /// Restores a ledger from a checkpoint.
+    /// Restores a ledger's state from its checkpoint row.
     pub(crate) fn restore(&mut self, row: LedgerRow) {
         let ledger = self.table.ensure(row.ledger);
         if row.fenced {
@@ -131,10 +138,11 @@ impl Ledgers {
         if let Some(key) = &row.master_key {
             self.restore_key(row.ledger, key);
         }
-        self.table.ensure(row.ledger).recorded();
+        self.table.ensure(row.ledger).mark_checkpointed();
     }
 
-    /// Drops a ledger and all its entries. One that was fenced is remembered as deleted at `now_ms`.
+    /// Drops a ledger and all its entries. A fenced ledger is replaced by a tombstone with the deletion time
+    /// `now_ms`. Dropping a tombstone removes it entirely.
     pub(crate) fn forget(&mut self, ledger: LedgerId, now_ms: u64) {
         let Some(old) = self.table.remove(ledger) else { return };
         for part in old.runs.parts() {
@@ -142,10 +150,10 @@ impl Ledgers {
         }
         match (old.fenced(), old.deleted_ms()) {
             (Some(sequence), None) => {
-                let memory = self.table.ensure(ledger);
-                memory.fence(sequence);
-                memory.set_deleted_ms(now_ms);
-                memory.set_key(old.key());
+                let tombstone = self.table.ensure(ledger);
+                tombstone.fence(sequence);
+                tombstone.set_deleted_ms(now_ms);
+                tombstone.set_key(old.key());
             }
             _ => {
                 self.gone.push(ledger);
@@ -154,7 +162,7 @@ impl Ledgers {
         }
     }
 
-    /// Drops a ledger's entries, and keeps what else is known of it.
+    /// Drops a ledger's entries but keeps its other state, such as its fence and master key.
     pub(crate) fn empty(&mut self, ledger: LedgerId) {
         if let Some(known) = self.table.get_mut(ledger) {
             let runs = std::mem::take(&mut known.runs);
@@ -162,27 +170,29 @@ impl Ledgers {
         }
     }
 
-    /// The ledgers that the next checkpoint must no longer name. Those that are known again are marked as changed.
+    /// Takes the list of ledgers that the next checkpoint must remove. Any ledger that has been recreated
+    /// since its removal is marked as changed.
     pub(crate) fn take_gone(&mut self) -> Vec<LedgerId> {
         let gone = std::mem::take(&mut self.gone);
         gone.iter().for_each(|ledger| self.mark_changed(*ledger));
         gone
     }
 
-    /// Undoes [`take_gone`](Self::take_gone): the checkpoint was not written.
+    /// Undoes [`take_gone`](Self::take_gone) after the checkpoint could not be written.
     pub(crate) fn put_back_gone(&mut self, gone: Vec<LedgerId>) {
         self.gone.extend(gone);
     }
 
-    /// Has the next checkpoint include this ledger, because the last one was not written.
+    /// Marks a ledger as changed, so that the next checkpoint includes it.
     pub(crate) fn mark_changed(&mut self, ledger: LedgerId) {
         if let Some(known) = self.table.get_mut(ledger) {
             known.mark_changed();
         }
     }
 
-    /// Visits ledgers like [`Ledgers::walk`], and gives the row of each that has changed, or with `all` of each, to
-    /// `take`, which also learns whether it has changed. They then count as unchanged.
+    /// Visits ledgers like [`Ledgers::walk`], and calls `take` with the checkpoint row of each changed
+    /// ledger, or of every ledger if `all` is set. The second argument of `take` is whether the ledger had
+    /// changed. The visited ledgers are then marked as unchanged.
     pub(crate) fn take_rows(
         &mut self,
         from: usize,
@@ -195,25 +205,26 @@ impl Ledgers {
             let changed = ledger.is_changed();
             if changed || all {
                 take(row(&self.keys, ledger), changed);
-                ledger.recorded();
+                ledger.mark_checkpointed();
             }
         }
         next
     }
 
-    /// The ledgers in the next `max` places from `from` on (0 to begin), and where to go on; `None` at the end. A walk
-    /// in several steps sees every ledger that is there from its beginning to its end once.
+    /// Returns the ledgers in the `max` table positions starting at `from`, and the position at which to
+    /// continue, or `None` at the end. Start with 0. A walk in several steps visits exactly once every ledger
+    /// that exists throughout the walk.
     pub(crate) fn walk(&self, from: usize, max: usize) -> (impl Iterator<Item = &Ledger>, Option<usize>) {
         self.table.walk(from, max)
     }
 
-    /// How much of a log is live.
-    pub(crate) fn use_of(&self, log: u64) -> LogUse {
+    /// Returns the live bytes, entries and parts of an entry log.
+    pub(crate) fn usage_of(&self, log: u64) -> LogUsage {
         self.usage.of(log)
     }
 }
 
-/// The ledger's row in a checkpoint.
+/// Builds the checkpoint row of a ledger.
 fn row(keys: &Keys, ledger: &Ledger) -> LedgerRow {
     LedgerRow {
         ledger: ledger.id,

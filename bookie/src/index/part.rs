@@ -1,4 +1,4 @@
-//! A part is the unit of the index: consecutive live entries of a ledger in one log.
+//! Defines a part, the unit of the index: consecutive live entries of one ledger in one entry log.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -7,14 +7,15 @@ use magnetar_proto_base::ids::EntryId;
 
 use crate::entry_log::{Log, Run};
 
-/// A slot of a log, counted from the log's first.
+/// A reference to a slot, by entry log id and zero-based slot number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Slot {
     pub(crate) log: u32,
     pub(crate) slot: u32,
 }
 
-/// A run of a log, or what newer copies of its entries have left of it. 24 bytes: there are millions.
+/// A run of an entry log, or the piece of a run that remains after some of its entries were overwritten. The
+/// struct is only 24 bytes because a bookie holds millions of parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     first: u64,
@@ -24,21 +25,24 @@ pub(crate) struct Part {
     bytes: u32,
 }
 
-/// What [`Part::cut`] leaves before and behind the cut.
+/// The pieces of a part that remain before and after the range removed by [`Part::cut`].
 pub(super) struct Pieces {
     pub(super) before: Option<Part>,
-    pub(super) behind: Option<Part>,
+    pub(super) after: Option<Part>,
 }
 
 impl Part {
-    /// `run` of the log `log`, whose slots [`entry_log::format`](crate::entry_log::format) has checked.
+    /// Creates a part that covers all of `run` in `log`. The run must have been validated by
+    /// [`entry_log::format`](crate::entry_log::format).
     pub(crate) fn new(log: &Log, run: &Run) -> Part {
-        let narrow = |n: u64| u32::try_from(n).expect("checked when the log was opened");
+        let narrow =
+            |n: u64| u32::try_from(n).expect("the runs were validated when the entry log was opened");
         Part {
             first: run.first.0,
             log: narrow(log.id),
             slot: log.slot_of(run.slots_at),
-            count: NonZeroU32::new(narrow(run.count)).expect("checked when the log was opened"),
+            count: NonZeroU32::new(narrow(run.count))
+                .expect("the runs were validated when the entry log was opened"),
             bytes: narrow(run.bytes),
         }
     }
@@ -59,7 +63,7 @@ impl Part {
         self.count.get()
     }
 
-    /// Length of the records of its entries.
+    /// Returns the total length of the records of this part's entries.
     pub(crate) fn bytes(&self) -> u64 {
         u64::from(self.bytes)
     }
@@ -68,13 +72,13 @@ impl Part {
         (self.first()..=self.last()).contains(&entry)
     }
 
-    /// The slot of an entry that it holds.
+    /// Returns the slot number of `entry`, which must be in this part.
     pub(crate) fn slot_of(&self, entry: EntryId) -> u32 {
-        assert!(self.holds(entry), "asked for an entry of the part");
+        assert!(self.holds(entry), "the entry must be in this part");
         self.slot + (entry.0 - self.first) as u32
     }
 
-    fn slot_behind(&self, entry: EntryId) -> Slot {
+    fn slot_after(&self, entry: EntryId) -> Slot {
         Slot { log: self.log, slot: self.slot_of(entry) + 1 }
     }
 
@@ -82,42 +86,46 @@ impl Part {
         Slot { log: self.log, slot: self.slot_of(entry) }
     }
 
-    /// The slots whose offsets must be known to cut out the entries that `newer` holds too.
+    /// Returns the slots whose offsets are needed to remove the entries that `newer` also holds from this
+    /// part.
     pub(super) fn slots_to_cut(&self, newer: &Part) -> impl Iterator<Item = Slot> + use<> {
         let before = newer.first.checked_sub(1).map(EntryId).filter(|last| self.holds(*last));
-        let behind = Some(EntryId(newer.last().0 + 1)).filter(|first| self.holds(*first));
+        let after = Some(EntryId(newer.last().0 + 1)).filter(|first| self.holds(*first));
         let part = *self;
-        let before = before.map(|last| [part.slot(part.first()), part.slot_behind(last)]);
-        let behind = behind.map(|first| [part.slot(first), part.slot_behind(part.last())]);
-        before.into_iter().chain(behind).flatten()
+        let before = before.map(|last| [part.slot(part.first()), part.slot_after(last)]);
+        let after = after.map(|first| [part.slot(first), part.slot_after(part.last())]);
+        before.into_iter().chain(after).flatten()
     }
 
-    /// What is left without the entries of `newer`, which overlaps this part.
+    /// Returns the pieces of this part that remain after removing the entries of the overlapping part
+    /// `newer`.
     pub(super) fn cut(&self, newer: &Part, offsets: &Offsets) -> Pieces {
         let before = newer.first.checked_sub(1).filter(|last| *last >= self.first);
-        let behind = Some(newer.last().0 + 1).filter(|first| *first <= self.last().0);
+        let after = Some(newer.last().0 + 1).filter(|first| *first <= self.last().0);
         let piece = |first: u64, last: u64| {
-            let count = NonZeroU32::new((last - first + 1) as u32).expect("first is not behind last");
+            let count =
+                NonZeroU32::new((last - first + 1) as u32).expect("a remaining piece has at least one entry");
             let mut part = Part { first, count, slot: self.slot_of(EntryId(first)), ..*self };
-            part.bytes = offsets.bytes(part.slot(part.first()), part.slot_behind(part.last()), self.bytes);
+            part.bytes = offsets.bytes(part.slot(part.first()), part.slot_after(part.last()), self.bytes);
             if part.bytes == 0 {
-                // The slots cannot be read. An estimate will do: no read depends on it.
+                // The slots could not be read, so estimate the size. Reads do not depend on this value.
                 part.bytes = (self.bytes() * u64::from(count.get()) / u64::from(self.count.get())) as u32;
             }
             part
         };
         Pieces {
             before: before.map(|last| piece(self.first, last)),
-            behind: behind.map(|first| piece(first, self.last().0)),
+            after: after.map(|first| piece(first, self.last().0)),
         }
     }
 
-    /// The same entries in `copy`, a part of another log that holds them all.
+    /// Returns a part for the same entries at their location in `copy`, a part of another log that contains
+    /// all of them.
     pub(super) fn moved_to(&self, copy: &Part) -> Part {
         Part { log: copy.log, slot: copy.slot_of(self.first()), ..*self }
     }
 
-    /// This and `next` as one, when they follow each other in entries and in the log.
+    /// Merges this part with `next` if their entry ids are consecutive and they are adjacent in the same log.
     pub(super) fn joined(&self, next: &Part) -> Option<Part> {
         let follows = self.log == next.log
             && self.last().0 + 1 == next.first
@@ -127,7 +135,8 @@ impl Part {
     }
 }
 
-/// Offsets of the slots at which parts will be cut. The caller reads them before, because the index does no I/O.
+/// The file offsets stored in the slots at which parts will be split. The caller reads them in advance,
+/// because the index does no I/O.
 #[derive(Debug, Default)]
 pub(crate) struct Offsets(HashMap<Slot, u64>);
 
@@ -136,7 +145,8 @@ impl Offsets {
         self.0.insert(slot, offset);
     }
 
-    /// Bytes from one slot to another; 0 when they are unknown or make no sense.
+    /// Returns the number of bytes between the offsets in two slots, or 0 if an offset is missing or
+    /// implausible.
     fn bytes(&self, from: Slot, to: Slot, at_most: u32) -> u32 {
         let (Some(from), Some(to)) = (self.0.get(&from), self.0.get(&to)) else { return 0 };
         let bytes = to.checked_sub(*from).and_then(|bytes| u32::try_from(bytes).ok());

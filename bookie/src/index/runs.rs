@@ -1,19 +1,21 @@
-//! Where one ledger's flushed entries lie.
+//! Maps the flushed entries of one ledger to their locations in entry logs.
 
 use magnetar_proto_base::ids::EntryId;
 
 use super::part::{Offsets, Part, Slot};
 use super::usage::Usage;
 
-/// The parts of one ledger, sorted by entry and disjoint: of an entry written twice only the newest copy is here.
+/// The parts of one ledger, sorted by entry id and non-overlapping. If an entry was written twice, only its
+/// newest copy is listed.
 #[derive(Debug, Default)]
 pub(crate) struct Runs(Parts);
 
-/// Most ledgers have one part: it needs no allocation.
+/// Storage for a ledger's parts. Most ledgers have a single part, which is stored inline without an
+/// allocation.
 #[derive(Debug)]
 enum Parts {
     One(Part),
-    #[expect(clippy::box_collection, reason = "it keeps every ledger 16 bytes smaller")]
+    #[expect(clippy::box_collection, reason = "the box makes every ledger 16 bytes smaller")]
     Many(Option<Box<Vec<Part>>>),
 }
 
@@ -31,20 +33,20 @@ impl Runs {
         }
     }
 
-    /// The part that holds `entry`.
+    /// Returns the part that contains `entry`.
     pub(crate) fn find(&self, entry: EntryId) -> Option<&Part> {
-        let behind = self.parts().partition_point(|part| part.first() <= entry);
-        self.parts()[..behind].last().filter(|part| part.holds(entry))
+        let after = self.parts().partition_point(|part| part.first() <= entry);
+        self.parts()[..after].last().filter(|part| part.holds(entry))
     }
 
-    /// The parts that hold entries of `first..=last`.
+    /// Returns the parts that overlap the entry range `first..=last`.
     pub(crate) fn within(&self, first: EntryId, last: EntryId) -> &[Part] {
         let from = self.parts().partition_point(|part| part.last() < first);
         let to = self.parts().partition_point(|part| part.first() <= last);
         &self.parts()[from..to.max(from)]
     }
 
-    /// The slots that must be known before [`Runs::add`] can take `part`.
+    /// Returns the slots whose offsets [`Runs::add`] needs in order to add `part`.
     pub(super) fn slots_to_cut(&self, part: Part) -> impl Iterator<Item = Slot> {
         let overlapping = self.within(part.first(), part.last()).iter();
         overlapping.flat_map(move |old| {
@@ -53,7 +55,7 @@ impl Runs {
         })
     }
 
-    /// Adds a part. Of an entry that other parts hold too, the copy in the highest log counts.
+    /// Adds a part. Where parts overlap, the copy in the log with the highest id wins.
     pub(super) fn add(&mut self, part: Part, offsets: &Offsets, usage: &mut Usage) {
         match self.parts().last() {
             Some(last) if last.last() >= part.first() => return self.insert(part, offsets, usage),
@@ -63,7 +65,8 @@ impl Runs {
         usage.add(&part);
     }
 
-    /// Grows by an eighth, where a vector would double: memory counts here more than time.
+    /// Appends a part. The vector grows by an eighth instead of doubling, because memory matters more than
+    /// speed here.
     fn push(&mut self, part: Part) {
         let parts = self.to_vec();
         if parts.len() == parts.capacity() {
@@ -77,19 +80,20 @@ impl Runs {
         let overlapping = self.within(part.first(), part.last());
         let to = from + overlapping.len();
         let mut all = Vec::with_capacity(overlapping.len() + 3);
-        // The rest of the new part, behind the old ones visited so far, without entries that newer logs hold.
+        // `rest` is the piece of the new part that lies after the old parts visited so far, without the
+        // entries that newer logs hold.
         let mut rest = Some(part);
         for old in overlapping {
             if old.log() < part.log() {
                 usage.remove(old);
                 let left = old.cut(&part, offsets);
-                all.extend(left.before.into_iter().chain(left.behind).inspect(|piece| usage.add(piece)));
+                all.extend(left.before.into_iter().chain(left.after).inspect(|piece| usage.add(piece)));
             } else {
                 all.push(*old);
                 let left = rest.take().map(|rest| rest.cut(old, offsets));
-                let (before, behind) = left.map_or((None, None), |left| (left.before, left.behind));
+                let (before, after) = left.map_or((None, None), |left| (left.before, left.after));
                 all.extend(before.inspect(|piece| usage.add(piece)));
-                rest = behind;
+                rest = after;
             }
         }
         all.extend(rest.inspect(|piece| usage.add(piece)));
@@ -97,7 +101,7 @@ impl Runs {
         self.to_vec().splice(from..to, all);
     }
 
-    /// Moves the entries that `copy` holds to it, as far as they lie in one of `logs`.
+    /// Redirects to `copy` the parts that it covers and that are currently in one of `logs`.
     pub(super) fn move_to(&mut self, copy: &Part, logs: &[u64], usage: &mut Usage) {
         let from = self.parts().partition_point(|part| part.last() < copy.first());
         let to = from + self.within(copy.first(), copy.last()).len();
@@ -107,7 +111,7 @@ impl Runs {
             Parts::Many(Some(parts)) => parts.as_mut_slice(),
         };
         for part in &mut parts[from..to] {
-            // A part that reaches beyond the copy came after the copy was made: it stays where it is.
+            // A part that extends beyond the copy was written after the copy was made, so it is not moved.
             let whole = copy.first() <= part.first() && part.last() <= copy.last();
             if whole && logs.contains(&part.log()) {
                 usage.remove(part);
@@ -118,7 +122,7 @@ impl Runs {
         self.join(usage);
     }
 
-    /// Joins parts that follow each other in one log, as compaction leaves them.
+    /// Merges parts that are adjacent in the same log, which happens after compaction.
     fn join(&mut self, usage: &mut Usage) {
         let Parts::Many(Some(parts)) = &mut self.0 else { return };
         parts.dedup_by(|next, part| match part.joined(next) {
@@ -137,14 +141,14 @@ impl Runs {
         }
     }
 
-    #[expect(clippy::wrong_self_convention, reason = "it changes the representation in place")]
+    #[expect(clippy::wrong_self_convention, reason = "the method converts the representation in place")]
     fn to_vec(&mut self) -> &mut Vec<Part> {
         if let Parts::One(part) = self.0 {
             self.0 = Parts::Many(Some(Box::new(vec![part])));
         }
         match &mut self.0 {
             Parts::Many(parts) => parts.get_or_insert_default(),
-            Parts::One(_) => unreachable!("replaced above"),
+            Parts::One(_) => unreachable!("a single part was converted to a vector above"),
         }
     }
 }
@@ -153,7 +157,7 @@ impl Runs {
 mod tests {
     use super::*;
 
-    /// Every record is 10 bytes long.
+    /// Returns a part in which every record is 10 bytes long.
     fn part(log: u32, first: u64, count: u32) -> Part {
         Part::of(log, first, count, first as u32, count * 10)
     }

@@ -1,4 +1,5 @@
-//! Ledgers by id: records in chunks that never move, found through small hash maps.
+//! A map from ledger id to ledger state. The records are stored in fixed chunks and never move, and several
+//! small hash maps index them.
 
 use std::collections::HashMap;
 
@@ -6,101 +7,104 @@ use magnetar_proto_base::ids::LedgerId;
 
 use super::ledger::Ledger;
 
-/// Growing a hash map moves all of it, under the engine's lock. With 64 small ones that takes less than a millisecond
-/// with a million ledgers.
+/// Number of hash map shards. Growing a map rehashes all its entries under the engine lock. With 64 shards,
+/// that takes under a millisecond for a million ledgers.
 const MAPS: usize = 64;
 
-/// Records allocated at once.
+/// Number of ledger records allocated at once.
 const CHUNK: usize = 1024;
 
-/// See the module. A ledger keeps its place until it is removed.
+/// A map from ledger id to [`Ledger`]. A ledger keeps its position in the table until it is removed.
 #[derive(Debug)]
 pub(super) struct Table {
-    places: [HashMap<LedgerId, u32>; MAPS],
+    positions: [HashMap<LedgerId, u32>; MAPS],
     chunks: Vec<Vec<Option<Ledger>>>,
     free: Vec<u32>,
 }
 
 impl Default for Table {
     fn default() -> Self {
-        Table { places: std::array::from_fn(|_| HashMap::new()), chunks: Vec::new(), free: Vec::new() }
+        Table { positions: std::array::from_fn(|_| HashMap::new()), chunks: Vec::new(), free: Vec::new() }
     }
 }
 
-/// Mixes the bits first: the ids of one bookie may all be even, or have another common pattern.
+/// Returns the shard for a ledger id. The id is hashed first, because the ids on one bookie may share a
+/// pattern, such as all being even.
 fn map_of(id: LedgerId) -> usize {
     (id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58) as usize
 }
 
 impl Table {
     pub(super) fn len(&self) -> usize {
-        self.places.iter().map(HashMap::len).sum()
+        self.positions.iter().map(HashMap::len).sum()
     }
 
-    fn at(&self, place: u32) -> Option<&Ledger> {
-        self.chunks.get(place as usize / CHUNK)?.get(place as usize % CHUNK)?.as_ref()
+    fn at(&self, position: u32) -> Option<&Ledger> {
+        self.chunks.get(position as usize / CHUNK)?.get(position as usize % CHUNK)?.as_ref()
     }
 
-    fn at_mut(&mut self, place: u32) -> &mut Option<Ledger> {
-        &mut self.chunks[place as usize / CHUNK][place as usize % CHUNK]
+    fn at_mut(&mut self, position: u32) -> &mut Option<Ledger> {
+        &mut self.chunks[position as usize / CHUNK][position as usize % CHUNK]
     }
 
     pub(super) fn get(&self, id: LedgerId) -> Option<&Ledger> {
-        self.at(*self.places[map_of(id)].get(&id)?)
+        self.at(*self.positions[map_of(id)].get(&id)?)
     }
 
     pub(super) fn get_mut(&mut self, id: LedgerId) -> Option<&mut Ledger> {
-        let place = *self.places[map_of(id)].get(&id)?;
-        self.at_mut(place).as_mut()
+        let position = *self.positions[map_of(id)].get(&id)?;
+        self.at_mut(position).as_mut()
     }
 
-    /// The ledger, made known if it was not.
+    /// Returns the ledger, creating it if it does not exist.
     pub(super) fn ensure(&mut self, id: LedgerId) -> &mut Ledger {
-        let place = match self.places[map_of(id)].get(&id) {
-            Some(place) => *place,
+        let position = match self.positions[map_of(id)].get(&id) {
+            Some(position) => *position,
             None => {
-                let place = self.take_place();
-                self.places[map_of(id)].insert(id, place);
-                place
+                let position = self.allocate_position();
+                self.positions[map_of(id)].insert(id, position);
+                position
             }
         };
-        self.at_mut(place).get_or_insert_with(|| Ledger::new(id))
+        self.at_mut(position).get_or_insert_with(|| Ledger::new(id))
     }
 
-    fn take_place(&mut self) -> u32 {
-        if let Some(place) = self.free.pop() {
-            return place;
+    fn allocate_position(&mut self) -> u32 {
+        if let Some(position) = self.free.pop() {
+            return position;
         }
         if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK) {
             self.chunks.push(Vec::with_capacity(CHUNK));
         }
         let before = (self.chunks.len() - 1) * CHUNK;
-        let chunk = self.chunks.last_mut().expect("pushed above");
+        let chunk = self.chunks.last_mut().expect("a chunk was pushed above");
         chunk.push(None);
-        u32::try_from(before + chunk.len() - 1).expect("memory ends before 2^32 ledgers")
+        u32::try_from(before + chunk.len() - 1).expect("memory runs out before there are 2^32 ledgers")
     }
 
     pub(super) fn remove(&mut self, id: LedgerId) -> Option<Ledger> {
-        let place = self.places[map_of(id)].remove(&id)?;
-        self.free.push(place);
-        self.at_mut(place).take()
+        let position = self.positions[map_of(id)].remove(&id)?;
+        self.free.push(position);
+        self.at_mut(position).take()
     }
 
-    /// The end of the next `max` places from `from` on, and where to go on.
+    /// Returns the end of the range of `max` positions starting at `from`, and the position at which to
+    /// continue, or `None` at the end of the table.
     fn step(&self, from: usize, max: usize) -> (usize, Option<usize>) {
-        let places = self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len());
-        let to = places.min(from.saturating_add(max));
-        (to, (to < places).then_some(to))
+        let positions = self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len());
+        let to = positions.min(from.saturating_add(max));
+        (to, (to < positions).then_some(to))
     }
 
-    /// The ledgers in the next `max` places from `from` on, and where to go on; `None` at the end. A walk in several
-    /// steps sees every ledger that is there from its beginning to its end once.
+    /// Returns the ledgers in the `max` positions starting at `from`, and the position at which to continue,
+    /// or `None` at the end. A walk in several steps visits exactly once every ledger that exists throughout
+    /// the walk.
     pub(super) fn walk(&self, from: usize, max: usize) -> (impl Iterator<Item = &Ledger>, Option<usize>) {
         let (to, next) = self.step(from, max);
-        ((from..to).filter_map(|place| self.at(place as u32)), next)
+        ((from..to).filter_map(|position| self.at(position as u32)), next)
     }
 
-    /// Like [`Table::walk`], to change ledgers on the way.
+    /// Returns ledgers like [`Table::walk`], but as mutable references.
     pub(super) fn walk_mut(
         &mut self,
         from: usize,
@@ -109,7 +113,7 @@ impl Table {
         let (to, next) = self.step(from, max);
         let chunks = self.chunks.iter_mut().enumerate().skip(from / CHUNK);
         let ledgers = chunks.take_while(move |(at, _)| at * CHUNK < to).flat_map(move |(at, chunk)| {
-            let within = |place: usize| place.saturating_sub(at * CHUNK).min(chunk.len());
+            let within = |position: usize| position.saturating_sub(at * CHUNK).min(chunk.len());
             let (first, end) = (within(from), within(to));
             chunk[first..end].iter_mut().flatten()
         });
@@ -134,17 +138,17 @@ mod tests {
         for id in 5000..6500 {
             table.ensure(LedgerId(id));
         }
-        assert_eq!(table.chunks.len(), 4, "places are used again");
+        assert_eq!(table.chunks.len(), 4, "freed positions are reused");
         let (mut seen, mut from) = (Vec::new(), Some(0));
-        while let Some(place) = from {
-            let (ledgers, next) = table.walk(place, 700);
+        while let Some(position) = from {
+            let (ledgers, next) = table.walk(position, 700);
             seen.extend(ledgers.map(|ledger| ledger.id().0));
             from = next;
         }
         let mut again = Vec::new();
         from = Some(0);
-        while let Some(place) = from {
-            let (ledgers, next) = table.walk_mut(place, 700);
+        while let Some(position) = from {
+            let (ledgers, next) = table.walk_mut(position, 700);
             again.extend(ledgers.map(|ledger| ledger.id().0));
             from = next;
         }

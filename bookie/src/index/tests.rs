@@ -1,5 +1,5 @@
-//! What a million ledgers take of memory; run by hand for the figures in the module's comment:
-//! `cargo test --release -p magnetar-bookie --lib million -- --ignored --nocapture`.
+//! Measures the memory use of a million ledgers, for the figures in the `index` module's documentation. Run
+//! it manually: `cargo test --release -p magnetar-bookie --lib million -- --ignored --nocapture`.
 
 use magnetar_proto_base::ids::LedgerId;
 
@@ -7,7 +7,7 @@ use super::*;
 
 const LEDGERS: u64 = 1_000_000;
 
-/// Memory of this process that is in use.
+/// Returns the resident memory of this process, in bytes.
 fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap() * 4096
@@ -15,7 +15,7 @@ fn resident_bytes() -> u64 {
 
 fn report(what: &str, before: u64) {
     let bytes = resident_bytes() - before;
-    println!("{what}: {} MiB, {} bytes a ledger", bytes >> 20, bytes / LEDGERS);
+    println!("{what}: {} MiB, {} bytes per ledger", bytes >> 20, bytes / LEDGERS);
 }
 
 fn add_parts(ledgers: &mut Ledgers, round: u32) {
@@ -27,19 +27,19 @@ fn add_parts(ledgers: &mut Ledgers, round: u32) {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark; run it manually"]
 fn a_million_ledgers() {
     let before = resident_bytes();
     let mut ledgers = Ledgers::default();
     for id in 0..LEDGERS {
         ledgers.admit(LedgerId(id), &[1; 20]).unwrap();
     }
-    report("known, without entries", before);
+    report("without entries", before);
     for round in 0..10 {
         add_parts(&mut ledgers, round);
         report(&format!("with runs in {} logs", round + 1), before);
     }
-    assert_eq!(ledgers.use_of(3).entries, 10 * LEDGERS);
+    assert_eq!(ledgers.usage_of(3).entries, 10 * LEDGERS);
 
     let before = resident_bytes();
     let mut ledgers = Ledgers::default();
@@ -48,6 +48,6 @@ fn a_million_ledgers() {
         key[..8].copy_from_slice(&id.to_be_bytes());
         ledgers.admit(LedgerId(id), &key).unwrap();
     }
-    report("known, each with a key of its own", before);
+    report("each with its own master key", before);
     assert_eq!(ledgers.len() as u64, LEDGERS);
 }

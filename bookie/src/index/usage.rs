@@ -1,22 +1,23 @@
-//! How much of each log is live.
+//! Tracks how much of each entry log is live.
 
 use std::collections::HashMap;
 
 use super::part::Part;
 
-/// The live contents of one log.
+/// The amount of live data in one entry log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogUse {
-    /// Length of the live entries' records.
+pub(crate) struct LogUsage {
+    /// Total length of the live entries' records, in bytes.
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
-    /// Parts they form.
+    /// Number of index parts that the live entries form.
     pub(crate) parts: u64,
 }
 
-/// Exact at any moment: changed with every part that comes or goes.
+/// The live data of every entry log. The counts are always exact, because they are updated whenever a part is
+/// added or removed.
 #[derive(Debug, Default)]
-pub(super) struct Usage(HashMap<u64, LogUse>);
+pub(super) struct Usage(HashMap<u64, LogUsage>);
 
 impl Usage {
     pub(super) fn add(&mut self, part: &Part) {
@@ -27,7 +28,7 @@ impl Usage {
     }
 
     pub(super) fn remove(&mut self, part: &Part) {
-        let log = self.0.get_mut(&part.log()).expect("only what was added is removed");
+        let log = self.0.get_mut(&part.log()).expect("a removed part was added before");
         log.bytes -= part.bytes();
         log.entries -= u64::from(part.count());
         log.parts -= 1;
@@ -36,7 +37,7 @@ impl Usage {
         }
     }
 
-    pub(super) fn of(&self, log: u64) -> LogUse {
+    pub(super) fn of(&self, log: u64) -> LogUsage {
         self.0.get(&log).copied().unwrap_or_default()
     }
 }

@@ -1,42 +1,43 @@
-//! The segment being written: where the next batch goes, and how its blocks are prepared.
+//! Tracks the write position in the active journal segment, and prepares the blocks for each batch.
 //!
-//! A durable write to blocks that were written before is about twice as fast as one that changes the file's length or
-//! extents. Recycled segments have such blocks; a new file is filled with zeros, a stretch at a time, just before they
-//! are needed.
+//! A durable write to previously written blocks is about twice as fast as a write that changes the file's
+//! length or extents. Recycled segments already have such blocks. A new file is filled with zeros in steps,
+//! just ahead of the write position.
 
 use std::io;
 use std::sync::Arc;
 
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, is_full};
 
-/// Zeros written ahead of small batches: less than a millisecond each time, and it saves a commit of metadata for each
-/// batch that goes there.
+/// Number of zero bytes written ahead of small batches. Each fill takes under a millisecond and saves a file
+/// system metadata commit for every batch written there.
 pub(super) const FILL_BYTES: u64 = 256 << 10;
 
-/// A batch of at least this size goes to blocks that are only reserved: it would otherwise be written twice, to save
-/// one commit.
+/// Minimum size of a batch that is written to allocated blocks without zeroing them first. Zeroing would
+/// write that many bytes twice to save a single metadata commit.
 const LARGE_BATCH_BYTES: u64 = 128 << 10;
 
-/// Space is reserved in steps for large batches, so that a young journal is small on disk.
+/// The step in which file space is allocated for large batches, so that a new journal stays small on disk.
 const ALLOCATE_STEP_BYTES: u64 = 8 << 20;
 
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) segment: u64,
     file: Arc<dyn File>,
     first_record: u64,
-    /// Where the next batch goes. `first_record <= position`.
+    /// File offset of the next batch. Invariant: `first_record <= position`.
     position: u64,
-    /// Blocks before this were written before.
+    /// File offset up to which the blocks have been written before, with records or zeros.
     written: u64,
-    /// Blocks before this are reserved. `written <= allocated`.
+    /// File offset up to which the blocks are allocated. Invariant: `written <= allocated`.
     allocated: u64,
-    /// The length at which the segment is full.
+    /// The size at which the segment is full.
     segment_bytes: u64,
     zeros: AlignedBuffer,
 }
 
-impl Active {
-    /// A segment whose header is durable and whose first batch goes to `first_record`.
+impl ActiveSegment {
+    /// Creates the state for a segment whose header is durable and whose first batch starts at offset
+    /// `first_record`.
     pub(super) fn new(
         segment: u64,
         file: Arc<dyn File>,
@@ -45,7 +46,7 @@ impl Active {
     ) -> io::Result<Self> {
         let length = file.len()?;
         let written = file.first_hole(first_record)?.clamp(first_record, length.max(first_record));
-        Ok(Active {
+        Ok(ActiveSegment {
             segment,
             file,
             first_record,
@@ -57,28 +58,31 @@ impl Active {
         })
     }
 
-    /// Whether a batch of `bytes` must go to the next segment. One that is larger than a segment gets its own.
+    /// Returns whether a batch of `bytes` must go to the next segment. An empty segment accepts any batch,
+    /// even one that is larger than the segment size.
     pub(super) fn is_full(&self, bytes: u64) -> bool {
         !self.is_empty() && self.position + bytes > self.segment_bytes
     }
 
-    /// Whether it holds no record yet.
+    /// Returns whether no record has been written to this segment.
     pub(super) fn is_empty(&self) -> bool {
         self.position == self.first_record
     }
 
-    /// Whether the next segment's file should be made.
+    /// Returns whether the segment is more than half full, which is when the next segment's file should be
+    /// prepared.
     pub(super) fn is_half_full(&self) -> bool {
         self.position > self.segment_bytes / 2
     }
 
-    /// Whether a batch of `bytes` goes to blocks that are only reserved.
+    /// Returns whether a batch of `bytes` is large enough to be written without zeroing its blocks first.
     pub(super) fn is_large(bytes: u64) -> bool {
         bytes >= LARGE_BATCH_BYTES
     }
 
-    /// Prepares the blocks for a batch of `bytes`; returns the file and the batch's offset. When there is no space for
-    /// it (see [`is_full`]) nothing has changed, and the call may be repeated.
+    /// Prepares the blocks for a batch of `bytes` and advances the write position. Returns the file and the
+    /// offset for the batch. If the disk is full (see [`is_full`]), nothing changes and the call may be
+    /// retried.
     pub(super) fn advance(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
         let offset = self.position;
         let end = offset + bytes;
@@ -96,7 +100,7 @@ impl Active {
         Ok((self.file.clone(), offset))
     }
 
-    /// Writes zeros from the position on, to `end` at least, durably.
+    /// Writes and syncs zeros from the current position to at least `end`.
     fn fill(&mut self, end: u64) -> io::Result<()> {
         let wanted = (self.position + FILL_BYTES).min(self.segment_bytes).max(end) - self.position;
         let length = wanted.next_multiple_of(ALIGNMENT as u64) as usize;
@@ -109,12 +113,13 @@ impl Active {
     }
 }
 
-/// Makes an error of a sync that failed for want of space one that is not tried again.
+/// Converts an out-of-space error from a sync into a generic error, because a failed sync must never be
+/// retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
     if is_full(&error) { io::Error::other(error) } else { error }
 }
 
-/// Makes at least `length` zeros of a buffer of zeros.
+/// Grows a buffer of zeros to at least `length` bytes.
 pub(super) fn grow_zeros(zeros: &mut AlignedBuffer, length: usize) {
     if zeros.len() < length {
         zeros.reserve(length);
@@ -133,21 +138,21 @@ mod tests {
     const BLOCK: u64 = ALIGNMENT as u64;
     const SEGMENT: u64 = 4 << 20;
 
-    /// Blocks behind a large batch that are only reserved were once taken for written, and each small batch that went
-    /// there paid for a commit of the file system.
+    /// Blocks that were allocated for a large batch but never written must not count as written. Otherwise
+    /// every small batch written there would cause a file system metadata commit.
     #[test]
-    fn of_a_recycled_segment_only_what_was_never_written_is_filled() {
+    fn only_the_unwritten_blocks_of_a_recycled_segment_are_zeroed() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealStorage.create(&dir.path().join("segment")).unwrap();
-        let mut active = Active::new(1, file.clone(), BLOCK, SEGMENT).unwrap();
+        let mut active = ActiveSegment::new(1, file.clone(), BLOCK, SEGMENT).unwrap();
         let large = LARGE_BATCH_BYTES + BLOCK;
         let (_, offset) = active.advance(large).unwrap();
         file.write_all_at(&vec![7; (BLOCK + large) as usize], 0).unwrap();
         file.sync_data().unwrap();
         assert_eq!((offset, active.allocated), (BLOCK, SEGMENT));
 
-        let recycled = || Active::new(2, file.clone(), BLOCK, SEGMENT).unwrap();
-        assert_eq!(recycled().written, BLOCK + large, "the rest is reserved");
+        let recycled = || ActiveSegment::new(2, file.clone(), BLOCK, SEGMENT).unwrap();
+        assert_eq!(recycled().written, BLOCK + large, "the remaining blocks are allocated but not written");
         let mut active = recycled();
         while active.position < SEGMENT {
             active.advance(BLOCK).unwrap();

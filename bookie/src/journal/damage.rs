@@ -1,18 +1,19 @@
-//! What a replay found missing although it had been durable.
+//! Describes journal records that were durable but that replay could not read.
 
 use std::fmt;
 
-/// Records that had been durable, so may have been acknowledged, and cannot be read any more. It is not known what they
-/// were: an entry of any ledger, a fence, a key.
+/// A range of journal records that were durable, and so may have been acknowledged, but cannot be read. Their
+/// content is unknown: each could be an entry, a fence or a master key of any ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
-    /// The segment in which, or before which, they stood.
+    /// The id of the segment in which, or before which, the records are missing.
     pub(crate) segment: u64,
-    /// Byte in that segment's file at which the unreadable stretch begins.
+    /// The offset in the segment file at which the unreadable range starts.
     pub(crate) offset: u64,
-    /// First missing sequence.
+    /// The sequence number of the first missing record.
     pub(crate) first: u64,
-    /// The sequence after the last missing one; equal to `first` when it is not known how many are missing.
+    /// The sequence number after the last missing record. Equals `first` if the number of missing records is
+    /// unknown.
     pub(crate) end: u64,
 }
 
@@ -24,6 +25,6 @@ impl fmt::Display for Damage {
             0 => write!(f, "an unknown number of records")?,
             records => write!(f, "{records} records")?,
         }
-        write!(f, " from sequence {first} on were durable and cannot be read")
+        write!(f, " starting at sequence number {first} were durable but cannot be read")
     }
 }

@@ -1,4 +1,5 @@
-//! Every sync and every write of the journal, failing once: nothing completes afterwards, and what completed is there.
+//! Makes each sync and each write of the journal fail in turn. No token may complete after the failure, and
+//! every completed record must survive.
 
 use std::sync::mpsc;
 
@@ -28,15 +29,15 @@ fn replayed(storage: &MemoryStorage) -> (Replayed, Vec<Record>) {
     (end.unwrap(), records)
 }
 
-/// What a life of the journal came to.
+/// The outcome of one run of the journal.
 struct Outcome {
     completed: Vec<u64>,
     failed: bool,
 }
 
-/// One life: a few segments of batches, one after the other, until all are durable or the journal has failed; then some
-/// more submissions, and the end. Without threads, so that the n-th sync is the same one each time.
-fn live(storage: &MemoryStorage, device: JournalDevice) -> Outcome {
+/// Writes a few segments of batches one at a time, until all are durable or the journal fails, then submits a
+/// few more and stops the journal. The journal has no threads, so the order of syncs is deterministic.
+fn run_journal(storage: &MemoryStorage, device: JournalDevice) -> Outcome {
     let (end, _) = replayed(storage);
     let (send, done) = mpsc::channel();
     let (send_failure, failure) = mpsc::channel();
@@ -56,7 +57,7 @@ fn live(storage: &MemoryStorage, device: JournalDevice) -> Outcome {
         return Outcome { completed, failed: true };
     };
     for n in 1..=RECORDS {
-        // Some batches are large, so that space is reserved for them rather than filled.
+        // Some batches are large, so that their blocks are allocated instead of zeroed.
         let mut records = vec![record(n)];
         if n % 8 == 0 {
             records.push(Record::Entry(vec![7; 200 << 10].into()));
@@ -86,18 +87,22 @@ fn fresh() -> MemoryStorage {
     storage
 }
 
-/// Injects a failure at each point of a life until one is met by none of them.
+/// Injects a failure at the n-th operation for increasing n, until a run finishes without reaching the
+/// failure.
 fn fail_each_point(device: JournalDevice, inject: impl Fn(&MemoryStorage, u64)) -> u64 {
     for n in 1.. {
         let storage = fresh();
         inject(&storage, n);
-        let Outcome { completed, failed } = live(&storage, device);
+        let Outcome { completed, failed } = run_journal(&storage, device);
         let expected: Vec<u64> = (1..=completed.len() as u64).collect();
         assert_eq!(completed, expected, "{device}, point {n}: tokens complete in order, or never");
         for unsynced in [Unsynced::Lost, Unsynced::Torn { seed: n }] {
             let (_, records) = replayed(&storage.crash(unsynced));
             let small: Vec<_> = records.into_iter().filter(|r| r.encoded_len() < 1 << 10).collect();
-            assert!(small.len() >= completed.len(), "{device}, point {n}: what completed is there");
+            assert!(
+                small.len() >= completed.len(),
+                "{device}, point {n}: every completed record is replayed"
+            );
             let there: Vec<Record> = (1..=small.len() as u64).map(record).collect();
             assert_eq!(small, there, "{device}, point {n}");
         }
@@ -106,7 +111,7 @@ fn fail_each_point(device: JournalDevice, inject: impl Fn(&MemoryStorage, u64)) 
             return n - 1;
         }
     }
-    unreachable!("a life has an end")
+    unreachable!("a run has a finite number of operations")
 }
 
 #[test]
@@ -123,7 +128,7 @@ fn after_any_failed_sync_nothing_completes() {
 #[test]
 fn after_any_failed_write_nothing_completes() {
     for device in DEVICES {
-        // Not for want of space: a start without any does without trying direct writes.
+        // Do not inject an out-of-space error, because startup tolerates that error while testing direct I/O.
         let other = io::ErrorKind::Other;
         let points = fail_each_point(device, |storage, n| storage.fail_nth_write(n, other));
         assert!(points > RECORDS, "{device}: {points}");

@@ -1,9 +1,9 @@
-//! The segment files: the live ones in order, and the free ones, which are overwritten. Before the disk is full, space
-//! is reserved for the next one.
+//! Manages the journal's files: the ordered list of live segments, and the free (spare) files that are
+//! recycled as new segments. Space for the next segment is reserved before the disk fills up.
 //!
-//! A free file is recycled by renaming it; the segment id in each record tells stale records. The directory is synced
-//! when a file takes a live name, not when it loses one: a file that comes back under its old name after a crash lies
-//! below the checkpoint's floor and is freed again.
+//! A free file is recycled by renaming it, and the segment id in each record identifies stale records. The
+//! directory is synced when a file gets a live name, but not when it loses one. If a crash restores the old
+//! name, that segment is below the checkpoint's floor and is freed again.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,23 +13,25 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, Storage, is_full};
 
 use super::active::{FILL_BYTES, failed_sync, grow_zeros};
-use super::preallocation::Wanted;
+use super::preallocation::PreallocationRequest;
 use super::replay::Replayed;
 use super::segment::{HEADER_BYTES, SegmentHeader, file_name, free_name};
 use super::walk::has_no_trace;
 
-/// Free files kept for reuse: a flush frees a few segments at a time, and more would only take space.
+/// Maximum number of free files kept for reuse. A flush frees only a few segments at a time, so more files
+/// would waste space.
 const FREE_FILES_MAX: usize = 4;
 
-/// Free files that stay while space is short: for the next segment, and for a restart.
+/// Number of free files kept while disk space is low: one for the next segment and one for a restart.
 const FREE_FILES_MIN: usize = 2;
 
-const NO_SPACE: &str = "no space for a journal segment: free some on the journal's disk";
+const NO_SPACE: &str = "no space for a journal segment: free some space on the journal disk";
 
-/// Zeros written at a time to a file that is prepared: the journal waits for one such write at most.
-pub(super) const ZEROS: usize = 64 << 10;
+/// Size of each write of zeros when a segment file is prepared. The journal waits for at most one such write.
+pub(super) const ZERO_WRITE_BYTES: usize = 64 << 10;
 
-/// Space for a restart on a full disk to store fences: a header, and the zeros that come before small records.
+/// Size of the small spare file that lets a bookie restarted on a full disk still store fences. It fits a
+/// segment header and the zero fill that precedes small records.
 const SHORT_SPARE_BYTES: u64 = 4 * FILL_BYTES + 2 * ALIGNMENT as u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,18 +41,19 @@ pub(super) struct Segment {
 }
 
 struct State {
-    /// Ascending in both fields; the last one is being written.
+    /// The live segments, in ascending order of both id and first sequence number. The last segment is being
+    /// written.
     live: VecDeque<Segment>,
     free: Vec<PathBuf>,
     next_free_number: u64,
-    /// See [`Files::reserve`]: for the segment being written, and for the one after it.
+    /// Whether space is reserved for the active segment and for the next segment; see [`Files::reserve`].
     reserved: (bool, bool),
 }
 
 pub(crate) struct Files {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
-    /// Segments are written past the page cache.
+    /// Whether segments are written with direct I/O.
     direct: bool,
     pub(super) segment_bytes: u64,
     state: Mutex<State>,
@@ -70,12 +73,13 @@ impl Files {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding the segment list")
+        self.state.lock().expect("the segment list lock is not poisoned")
     }
 
-    /// Begins a segment, in a file that was [prepared](Self::prepare) for it or in one that is made now; returns the
-    /// file and the offset of the first record. The header and the file's name are durable then. When there is no space
-    /// for that (see [`is_full`]) no file is left, and the call may be repeated.
+    /// Starts a segment, in the [prepared](Self::prepare) file if there is one, and otherwise in a recycled
+    /// or new file. Returns the file and the offset of the first record. The header and the file name are
+    /// durable when this returns. If the disk is full (see [`is_full`]), no file is left behind and the call
+    /// may be retried.
     pub(super) fn begin(
         &self,
         header: &SegmentHeader,
@@ -88,7 +92,8 @@ impl Files {
         };
         let first_record = self.put_header(&*file, &header.encode()).inspect_err(|error| {
             if is_full(error) {
-                // It holds no record. The next start removes it if this fails.
+                // The file holds no record, so it can be removed. If the removal fails, the next start frees
+                // the file.
                 let _ = self.storage.remove(&self.dir.join(file_name(header.segment)));
             }
         })?;
@@ -100,12 +105,15 @@ impl Files {
         let next = Segment { segment: header.segment, first_sequence: header.first_sequence };
         let follows =
             |last: &Segment| last.segment < next.segment && last.first_sequence <= next.first_sequence;
-        assert!(state.live.back().is_none_or(follows), "segments and their sequences only grow");
+        assert!(
+            state.live.back().is_none_or(follows),
+            "segment ids and their first sequence numbers must only increase"
+        );
         state.live.push_back(next);
         Ok((file, first_record))
     }
 
-    /// Writes a header or a mark durably; returns the offset behind it.
+    /// Durably writes a segment header or a preallocation mark, and returns the offset at which it ends.
     fn put_header(&self, file: &dyn File, header: &[u8]) -> io::Result<u64> {
         let mut bytes = AlignedBuffer::with_capacity(HEADER_BYTES);
         bytes.extend_from_slice(header);
@@ -116,7 +124,7 @@ impl Files {
         Ok(bytes.len() as u64)
     }
 
-    /// A file under the live name of `segment`; the name is not durable yet.
+    /// Recycles or creates a file with the live name of `segment`. The name is not yet durable.
     fn make(&self, segment: u64) -> io::Result<Arc<dyn File>> {
         let path = self.dir.join(file_name(segment));
         let recycled = self.lock().free.pop();
@@ -137,12 +145,13 @@ impl Files {
         if self.direct { self.storage.open_direct(path) } else { self.storage.open(path) }
     }
 
-    /// Prepares the file of the segment that begins next: space taken, marked, and under a live name that is durable.
-    /// If that is wanted it is filled with zeros, until `is_urgent`, which is called between two writes and may block.
-    /// `None`: there is no space for it now. Blocks.
+    /// Prepares the file for the next segment: allocates its space, writes the preallocation mark, and
+    /// durably gives it a live name. If requested, also fills the file with zeros until `is_urgent` returns
+    /// true; that callback runs between writes and may block. Returns `None` if the disk is full. Blocks on
+    /// disk I/O.
     pub(super) fn prepare(
         &self,
-        wanted: Wanted,
+        wanted: PreallocationRequest,
         is_urgent: &dyn Fn() -> bool,
     ) -> io::Result<Option<Arc<dyn File>>> {
         let recycled = self.lock().free.pop();
@@ -176,7 +185,8 @@ impl Files {
         Ok(Some(file))
     }
 
-    /// Reserves a whole segment, and fills the part that was never written.
+    /// Allocates space for a whole segment and, if `filled` is set, writes zeros to the part that was never
+    /// written.
     fn write_ahead(&self, file: &dyn File, filled: bool, is_urgent: &dyn Fn() -> bool) -> io::Result<()> {
         let end = self.segment_bytes.next_multiple_of(ALIGNMENT as u64);
         let mut offset = file.first_hole(0)?.min(end) / ALIGNMENT as u64 * ALIGNMENT as u64;
@@ -186,8 +196,8 @@ impl Files {
         file.allocate(end)?;
         let mut zeros = AlignedBuffer::default();
         while filled && offset < end {
-            grow_zeros(&mut zeros, ZEROS);
-            let length = (end - offset).min(ZEROS as u64);
+            grow_zeros(&mut zeros, ZERO_WRITE_BYTES);
+            let length = (end - offset).min(ZERO_WRITE_BYTES as u64);
             file.write_all_at(&zeros[..length as usize], offset)?;
             offset += length;
             if offset < end && is_urgent() {
@@ -203,15 +213,15 @@ impl Files {
         self.dir.join(free_name(state.next_free_number))
     }
 
-    /// Reserves the rest of the segment being written, a whole one after it, and a short one with which a restart
-    /// begins, so that the journal can go on for that long when others have filled the disk. The space stays reserved
-    /// over a crash; most calls find it so. Blocks.
+    /// Reserves disk space for the rest of the active segment, for the whole next segment, and for a short
+    /// segment that a restart can use. The journal can then continue even if other programs fill the disk.
+    /// The reservation survives a crash, and most calls have nothing to do. Blocks on disk I/O.
     pub(crate) fn reserve(&self) -> io::Result<()> {
         let (last, free, spare, (this, next)) = {
             let state = self.lock();
             (state.live.back().copied(), state.free.len(), state.free.last().cloned(), state.reserved)
         };
-        // Headers and batches are padded to blocks.
+        // Add two blocks, because headers and batches are padded to the block size.
         let segment_bytes = self.segment_bytes + 2 * ALIGNMENT as u64;
         if let Some(last) = last.filter(|_| !this) {
             self.allocate(&self.dir.join(file_name(last.segment)), segment_bytes)?;
@@ -223,26 +233,29 @@ impl Files {
                 if other.is_none() {
                     self.add_spare(segment_bytes.min(SHORT_SPARE_BYTES))?;
                 }
-                // The last free file is used first.
+                // Add the full-size spare last, because the last free file is used first.
                 self.add_spare(segment_bytes)?;
                 self.storage.sync_dir(&self.dir)?;
             }
         }
         let mut state = self.lock();
-        // If the next segment was begun meanwhile, the next call reserves again.
+        // If a new segment was started during this call, leave the flags unset so that the next call reserves
+        // space again.
         if state.live.back().copied() == last {
             state.reserved = (true, true);
         }
         Ok(())
     }
 
-    /// Removes free files, except those with which the journal goes on when the disk is full. Blocks.
-    pub(crate) fn give_back_spares(&self) {
-        while self.lock().free.len() > FREE_FILES_MIN && self.give_up_spare() {}
+    /// Removes free files, except the [`FREE_FILES_MIN`] files that the journal needs on a full disk. Blocks
+    /// on disk I/O.
+    pub(crate) fn remove_excess_spares(&self) {
+        while self.lock().free.len() > FREE_FILES_MIN && self.remove_spare() {}
     }
 
-    /// Removes the free file that would be used last; false when there is none. Blocks.
-    pub(crate) fn give_up_spare(&self) -> bool {
+    /// Removes the free file that would be used last. Returns false if there is no free file. Blocks on disk
+    /// I/O.
+    pub(crate) fn remove_spare(&self) -> bool {
         let spare = {
             let mut state = self.lock();
             if state.free.is_empty() {
@@ -252,13 +265,14 @@ impl Files {
             state.free.remove(0)
         };
         if let Err(error) = self.storage.remove(&spare) {
-            tracing::warn!(%error, "cannot give back the space of a journal file; the next start finds it again");
+            tracing::warn!(%error, "could not remove a spare journal file; its space stays in use, and the next start \
+                 recycles it");
         }
         true
     }
 
-    /// Reserves a little space with which a restart can begin when others have filled the disk, unless it is full
-    /// already. Blocks.
+    /// Creates a small spare file, so that the bookie can restart even if other programs fill the disk. Does
+    /// nothing if a free file exists or the disk is already full. Blocks on disk I/O.
     pub(super) fn keep_short_spare(&self) -> io::Result<()> {
         if !self.lock().free.is_empty() {
             return Ok(());
@@ -269,7 +283,7 @@ impl Files {
         }
     }
 
-    /// Reserves space for a file, unless it was renamed meanwhile.
+    /// Allocates `bytes` of space for a file. Does nothing if the file has been renamed concurrently.
     fn allocate(&self, path: &Path, bytes: u64) -> io::Result<()> {
         let file = match self.storage.open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -279,21 +293,21 @@ impl Files {
         file.sync_data()
     }
 
-    /// A free file that was never written.
+    /// Creates a new free file with `bytes` of allocated but unwritten space.
     fn add_spare(&self, bytes: u64) -> io::Result<()> {
         let path = self.next_free_path();
         let file = self.storage.create(&path)?;
         file.allocate(bytes).and_then(|()| file.sync_data()).inspect_err(|_| {
-            // What cannot be removed is found and used by the next start.
+            // If this removal fails, the next start finds the file and reuses it.
             let _ = self.storage.remove(&path);
         })?;
         self.lock().free.push(path);
         Ok(())
     }
 
-    /// For a start on a full disk: frees the last segment if an earlier start began it and no record was written to it,
-    /// whole or damaged. Blocks.
-    pub(super) fn give_back_unused(&self, unused: Option<u64>) -> io::Result<()> {
+    /// Frees the last segment if an earlier run started it but wrote no record to it, not even a damaged one.
+    /// Used when starting on a full disk. Blocks on disk I/O.
+    pub(super) fn free_unused_segment(&self, unused: Option<u64>) -> io::Result<()> {
         let full = || io::Error::new(io::ErrorKind::StorageFull, NO_SPACE);
         let segment = unused.ok_or_else(full)?;
         let from = self.dir.join(file_name(segment));
@@ -303,7 +317,10 @@ impl Files {
         let to = {
             let mut state = self.lock();
             let last = state.live.pop_back();
-            assert!(last.is_some_and(|last| last.segment == segment), "the unused segment is the last one");
+            assert!(
+                last.is_some_and(|last| last.segment == segment),
+                "the unused segment must be the last live segment"
+            );
             state.next_free_number += 1;
             self.dir.join(free_name(state.next_free_number))
         };
@@ -312,28 +329,29 @@ impl Files {
         Ok(())
     }
 
-    /// Whether the file of a live segment is gone. Blocks.
-    pub(crate) fn has_lost_some(&self) -> bool {
+    /// Returns whether the file of any live segment is missing. Blocks on disk I/O.
+    pub(crate) fn has_missing_segment(&self) -> bool {
         let live: Vec<u64> = self.lock().live.iter().map(|live| live.segment).collect();
         let is_missing = |segment: &u64| {
-            // "Cannot tell" is not missing.
+            // A file whose existence cannot be checked does not count as missing.
             matches!(self.storage.exists(&self.dir.join(file_name(*segment))), Ok(false))
         };
         live.iter().any(|segment| {
-            // A segment that was freed meanwhile left the list before its file was renamed.
+            // Check the list again, because a concurrently freed segment leaves the list before its file is
+            // renamed.
             is_missing(segment) && self.lock().live.iter().any(|live| live.segment == *segment)
         })
     }
 
-    /// The lowest segment needed to replay everything after `sequence`.
+    /// Returns the id of the oldest segment that is needed to replay the records after `sequence`.
     pub(crate) fn floor(&self, sequence: u64) -> u64 {
         let state = self.lock();
         let needed = state.live.iter().rev().find(|s| s.first_sequence <= sequence + 1);
         needed.or(state.live.front()).map_or(0, |s| s.segment)
     }
 
-    /// Frees every segment below `floor`. Must be called only after a checkpoint that names this floor is durable.
-    /// Blocks.
+    /// Frees every segment whose id is below `floor`. Call this only after a checkpoint with this floor is
+    /// durable. Blocks on disk I/O.
     pub(crate) fn free_below(&self, floor: u64) -> io::Result<()> {
         loop {
             let (from, to) = {

@@ -1,5 +1,6 @@
-//! What each device makes of the same load. Run by hand, in a release build, with the disk to measure as `TMPDIR`:
-//! `cargo test --release -p magnetar-bookie --lib journal::measure -- --ignored --nocapture`.
+//! Compares the journal's I/O methods under the same load. Run it manually in a release build, with `TMPDIR`
+//! on the disk to measure: `cargo test --release -p magnetar-bookie --lib journal::measure -- --ignored
+//! --nocapture`.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -13,11 +14,11 @@ use crate::testing::instance;
 
 const SECONDS: u64 = 3;
 
-/// Processor time of this process, in seconds.
+/// Returns the CPU time used by this process, in seconds.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
-    // Fields 14 and 15 of proc(5), in ticks of 10 ms.
+    // These are fields 14 and 15 in proc(5), measured in ticks of 10 ms.
     (fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap()) / 100.0
 }
 
@@ -25,7 +26,8 @@ fn share(sorted: &[Duration], share: f64) -> u128 {
     sorted[((sorted.len() - 1) as f64 * share) as usize].as_micros()
 }
 
-/// One write and one sync at a time, on blocks written before: what a single record can hope for.
+/// Measures the latency of a single sync after overwriting one block, which is the lower bound for one
+/// record.
 fn one_sync(dir: &Path, clock: &SystemClock) {
     let file = RealStorage.create(&dir.join("sync")).unwrap();
     let mut block = AlignedBuffer::with_capacity(ALIGNMENT);
@@ -45,7 +47,7 @@ fn one_sync(dir: &Path, clock: &SystemClock) {
     std::fs::remove_file(dir.join("sync")).unwrap();
 }
 
-/// A submission of one of the submitters that wait for it.
+/// The completion token of one submission, with the time at which it was submitted.
 struct Token {
     at: Duration,
 }
@@ -82,7 +84,8 @@ impl Load {
         Load { journal, done, clock }
     }
 
-    /// `submitters` that each wait for their record before the next, all on one thread; returns times, sorted.
+    /// Simulates `submitters` clients on one thread, each of which waits for its record before submitting the
+    /// next. Returns the sorted latencies.
     fn run(&self, body: &bytes::Bytes, submitters: usize, seconds: u64) -> Vec<Duration> {
         let submit = || {
             let token = Some(Token { at: self.clock.now() });
@@ -108,7 +111,7 @@ impl Load {
 }
 
 #[test]
-#[ignore = "a measurement, for an otherwise idle machine"]
+#[ignore = "benchmark; run it on an idle machine"]
 fn devices_under_closed_loops_of_submitters() {
     let dir = tempfile::tempdir().unwrap();
     one_sync(dir.path(), &SystemClock::default());
@@ -116,7 +119,7 @@ fn devices_under_closed_loops_of_submitters() {
     for device in [JournalDevice::Buffered, JournalDevice::Direct] {
         let dir = tempfile::tempdir().unwrap();
         let load = Load::start(dir.path(), device);
-        // Until segments are recycled.
+        // Warm up until segments are being recycled.
         load.run(&vec![5; 64 << 10].into(), 16, SECONDS);
         for bytes in [1 << 10, 64 << 10] {
             let body = bytes::Bytes::from(vec![5; bytes]);

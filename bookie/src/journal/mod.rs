@@ -1,6 +1,6 @@
-//! Write-ahead log: persists records in order, and replays them on start.
-//! The engine queues records and replays them; the flush thread frees segments that a checkpoint covers.
-//! It must never know of connections, caches or what a record means beyond its bytes.
+//! The write-ahead log, which persists records in order and replays them at startup. The engine queues and
+//! replays the records, and the flush thread frees the segments that a checkpoint covers. The journal must
+//! never know about connections, caches, or the meaning of a record.
 
 mod active;
 mod damage;
@@ -48,43 +48,45 @@ use self::writer::Writer;
 use crate::identity::InstanceId;
 use crate::metrics::Metrics;
 
-/// A journal that is open.
+/// An open journal.
 pub(crate) struct Journal<T> {
-    /// What is to be written, and how far that has come.
+    /// The records waiting to be written, and the sequence number up to which the journal is durable.
     pub(crate) queue: Arc<queue::Queue<T>>,
-    /// The segments, and the space that is kept for them.
+    /// The live segment files and the spare files reserved for future segments.
     pub(crate) files: Arc<files::Files>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// Instead of the threads, where the caller steps the journal.
+    /// The writer of a stepped journal, which the caller drives instead of a thread.
     stepped: Option<Mutex<Runner<T>>>,
 }
 
-/// How a journal is written.
+/// The segment size and I/O settings of a journal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     pub(crate) segment_bytes: u64,
     pub(crate) device: DeviceOptions,
-    /// Without threads: only [`Journal::step`] makes records durable.
+    /// Whether the journal runs without threads, so that only [`Journal::step`] makes records durable.
     pub(crate) stepped: bool,
 }
 
-/// Gets the tokens of a durable batch, in submission order, on the journal thread: must not block.
+/// A callback that receives the tokens of each durable batch, in submission order. It runs on the journal
+/// thread and must not block.
 pub(crate) type Complete<T> = Box<dyn FnMut(&mut Vec<T>) + Send>;
 
-/// Called once when a write or sync failed; nothing completes afterwards.
-pub(crate) type Failed = Box<dyn FnOnce(io::Error) + Send>;
+/// A callback that is called once if a journal write or sync fails. No token is completed afterwards.
+pub(crate) type OnFailure = Box<dyn FnOnce(io::Error) + Send>;
 
-/// What the journal thread calls.
+/// The callbacks and metrics that the journal thread uses.
 pub(crate) struct Hooks<T> {
     pub(crate) complete: Complete<T>,
-    pub(crate) failed: Failed,
-    /// Where batches are counted.
+    pub(crate) failed: OnFailure,
+    /// The registry in which the journal records its metrics.
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl<T: Send + 'static> Journal<T> {
-    /// Goes on behind what [`replay`] found, in a new segment. On a full disk the first record waits for space, or, of a
-    /// stepped journal, the start fails. Blocks.
+    /// Starts the journal in a new segment, continuing after the records that [`replay`] found. If the disk
+    /// is full, the first record waits for space; a stepped journal fails to start instead. Blocks on disk
+    /// I/O.
     pub(crate) fn start(
         storage: Arc<dyn Storage>,
         dir: &Path,
@@ -95,7 +97,8 @@ impl<T: Send + 'static> Journal<T> {
     ) -> io::Result<Self> {
         let device = match device::open(&*storage, dir, options.device) {
             Err(error) if is_full(&error) => {
-                tracing::warn!(%error, "no space to try direct writes in: writing the journal through the page cache until the next start");
+                tracing::warn!(%error, "could not test direct I/O because the journal disk is full; using buffered writes \
+                     until the next start");
                 let device = JournalDevice::Buffered;
                 device::open(&*storage, dir, DeviceOptions { device, ..options.device })?
             }
@@ -117,13 +120,13 @@ impl<T: Send + 'static> Journal<T> {
         );
         let begun = match writer.begin_segment() {
             Err(error) if is_full(&error) => {
-                files.give_back_unused(unused).and_then(|()| writer.begin_segment())
+                files.free_unused_segment(unused).and_then(|()| writer.begin_segment())
             }
             begun => begun,
         };
         match begun {
             Err(error) if !options.stepped && is_full(&error) => {
-                tracing::error!(%error, "the bookie only reads until then");
+                tracing::error!(%error, "journal disk is full; the bookie is read-only until space is freed");
             }
             begun => begun?,
         }
@@ -147,19 +150,20 @@ impl<T: Send + 'static> Journal<T> {
         Ok(journal)
     }
 
-    /// Makes durable what is queued now, at most a batch, and completes its tokens; false when nothing is queued, after
-    /// a failure, and when a thread does it. Blocks.
+    /// Writes and syncs at most one batch of queued records, and completes their tokens. Returns false if
+    /// nothing is queued, the journal has failed, or the journal has its own thread. Blocks on disk I/O.
     pub(crate) fn step(&self) -> bool {
         let stepped = self.stepped.as_ref();
         stepped.is_some_and(|runner| runner.lock().step())
     }
 
-    /// Writes what is queued, ends the threads and waits for them. Blocks. Idempotent.
+    /// Writes the queued records, stops the journal's threads and waits for them to exit. Idempotent.
     pub(crate) fn stop(&self) {
         self.queue.stop();
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
-            // A panic of the thread has been reported by the panic hook; there is nothing left to save here.
+            // If the thread panicked, the panic hook has already reported it, and nothing can be recovered
+            // here.
             let _ = thread.join();
         }
     }

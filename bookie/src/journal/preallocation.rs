@@ -1,11 +1,12 @@
-//! Preallocation: the next segment's file is made ready while the one before it is being written.
+//! Prepares the file for the next journal segment while the current segment is being written.
 //!
-//! Renaming a file, filling it with zeros and making its name durable take commits of the file system, and a commit waits
-//! for all else that the disk is busy with. The journal thread is spared that: it finds a file under its live name, its
-//! blocks written before, and overwrites the mark that stands in the header's place. A file that still has its mark after a
-//! restart is free.
+//! Renaming a file, filling it with zeros and syncing its name all need file system commits, and a commit
+//! waits for all other I/O on the disk. Preallocation moves this work off the journal thread, which gets a
+//! file that already has its live name and previously written blocks, and only has to overwrite the
+//! preallocation mark with the header. A file that still has the mark after a restart is treated as free.
 //!
-//! The zeros come no faster than the journal needs them: in one burst they would hold up its syncs.
+//! The zeros are written only as fast as the journal needs them, because a single burst would delay journal
+//! syncs.
 
 use std::io;
 use std::sync::Arc;
@@ -15,22 +16,22 @@ use std::time::Duration;
 use magnetar_common::storage::File;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::files::{Files, ZEROS};
+use super::files::{Files, ZERO_WRITE_BYTES};
 use crate::identity::InstanceId;
 
-/// Between two pieces of zeros while they are behind the journal: 64 MiB a second at most. A journal that is faster cuts the
-/// filling short.
+/// Pause between two writes of zeros while preallocation is behind schedule, which limits it to 64 MiB/s. If
+/// the journal is faster than that, it cuts the zero fill short.
 const PAUSE: Duration = Duration::from_millis(1);
-const _: () = assert!(ZEROS as u128 * (1000 / PAUSE.as_millis()) <= 64 << 20);
-/// While they are ahead of it.
+const _: () = assert!(ZERO_WRITE_BYTES as u128 * (1000 / PAUSE.as_millis()) <= 64 << 20);
+/// Pause between two writes of zeros while preallocation is ahead of schedule.
 const LONG_PAUSE: Duration = Duration::from_millis(10);
 
-/// The file to make.
+/// A request to prepare the file of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct PreallocationRequest {
     pub(super) instance: InstanceId,
     pub(super) segment: u64,
-    /// Whether blocks that were never written are filled with zeros: worth it for small batches.
+    /// Whether to fill unwritten blocks with zeros, which pays off when batches are small.
     pub(super) filled: bool,
 }
 
@@ -38,26 +39,27 @@ pub(super) struct Wanted {
 enum State {
     #[default]
     Idle,
-    Wanted(Wanted),
+    PreallocationRequest(PreallocationRequest),
     Working {
-        /// The journal thread waits: no more zeros.
+        /// Whether the journal thread is waiting for the file, so that the zero fill must stop.
         hurry: bool,
     },
-    /// `None`: there was no space for it. An error ends the journal.
+    /// The prepared file, or `None` if the disk was full. An error is fatal for the journal.
     Ready(io::Result<Option<Arc<dyn File>>>),
     Ended,
 }
 
-/// See the module.
+/// Prepares the file of the next journal segment in the background and hands it to the journal thread.
 pub(super) struct Preallocation {
     files: Arc<Files>,
     state: Mutex<State>,
     changed: Condvar,
-    /// [`take`](Self::take) will return an error.
+    /// Whether preparing the file failed, so that [`take`](Self::take) will return an error.
     failed: AtomicBool,
-    /// What the journal has written since the file was wanted.
+    /// Number of bytes that the journal has written since the file was requested.
     journal_bytes: AtomicU64,
-    /// Whether a thread [runs](Self::run); otherwise [`want`](Self::want) makes the file.
+    /// Whether a background thread calls [`run`](Self::run). If not, [`request`](Self::want) prepares the file
+    /// itself.
     has_thread: bool,
 }
 
@@ -78,11 +80,12 @@ impl Preallocation {
         self.state.lock()
     }
 
-    /// Asks for the file of the next segment, at most once for each. Without a thread, blocks and makes it.
-    pub(super) fn want(&self, wanted: Wanted) {
+    /// Requests the file for the next segment. Call this at most once per segment. Without a background
+    /// thread, prepares the file before returning.
+    pub(super) fn request(&self, wanted: PreallocationRequest) {
         self.journal_bytes.store(0, Ordering::Relaxed);
         if self.has_thread {
-            *self.lock() = State::Wanted(wanted);
+            *self.lock() = State::PreallocationRequest(wanted);
             self.changed.notify_all();
         } else {
             *self.lock() = State::Working { hurry: false };
@@ -94,13 +97,15 @@ impl Preallocation {
         self.journal_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the file could not be made, for another reason than want of space: the journal must not go on.
+    /// Returns whether preparing the file failed for a reason other than a full disk, in which case the
+    /// journal must stop.
     pub(super) fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// The file of the next segment, if it was wanted and there was time and space for it. Blocks while it is being made,
-    /// and cuts that short.
+    /// Takes the prepared file for the next segment. Returns `None` if no file was requested, its preparation
+    /// has not started, or the disk was full. If the file is still being prepared, stops the zero fill and
+    /// blocks until the file is ready.
     pub(super) fn take(&self) -> io::Result<Option<Arc<dyn File>>> {
         let mut state = self.lock();
         loop {
@@ -110,22 +115,24 @@ impl Preallocation {
                     *hurry = true;
                     self.changed.notify_all();
                 }
-                State::Idle | State::Wanted(_) | State::Ready(_) => match std::mem::take(&mut *state) {
-                    State::Ready(made) => return made,
-                    _ => return Ok(None),
-                },
+                State::Idle | State::PreallocationRequest(_) | State::Ready(_) => {
+                    match std::mem::take(&mut *state) {
+                        State::Ready(made) => return made,
+                        _ => return Ok(None),
+                    }
+                }
             }
             self.changed.wait(&mut state);
         }
     }
 
-    /// Makes the files that are wanted, until the end.
+    /// Prepares the requested files until [`end`](Self::end) is called.
     pub(super) fn run(&self) {
         let mut state = self.lock();
         loop {
             match *state {
                 State::Ended => return,
-                State::Wanted(wanted) => {
+                State::PreallocationRequest(wanted) => {
                     *state = State::Working { hurry: false };
                     drop(state);
                     self.make(wanted);
@@ -136,34 +143,35 @@ impl Preallocation {
         }
     }
 
-    /// Called in the state [`State::Working`].
-    fn make(&self, wanted: Wanted) {
+    /// Prepares the requested file and publishes the result. The state must be [`State::Working`].
+    fn make(&self, wanted: PreallocationRequest) {
         let panicked = io::Error::other("the thread that prepares journal segments panicked");
         let mut working = Working { preallocation: self, made: Err(panicked) };
-        let at_leisure = |state: &mut State| matches!(state, State::Working { hurry: false });
+        let not_urgent = |state: &mut State| matches!(state, State::Working { hurry: false });
         let zeros = std::cell::Cell::new(0);
         let is_urgent = || {
-            zeros.set(zeros.get() + ZEROS as u64);
-            // A whole segment is due when the journal has written half of one.
+            zeros.set(zeros.get() + ZERO_WRITE_BYTES as u64);
+            // A whole segment must be zeroed while the journal writes half a segment, so the zero fill runs
+            // at slightly over twice the journal's rate.
             let is_ahead = zeros.get() > self.journal_bytes.load(Ordering::Relaxed) * 9 / 4;
             let pause = if is_ahead { LONG_PAUSE } else { PAUSE };
             let mut state = self.lock();
             if self.has_thread {
-                self.changed.wait_while_for(&mut state, at_leisure, pause);
+                self.changed.wait_while_for(&mut state, not_urgent, pause);
             }
-            !at_leisure(&mut state)
+            !not_urgent(&mut state)
         };
         working.made = self.files.prepare(wanted, &is_urgent);
     }
 
-    /// Ends the thread: no more files are wanted.
+    /// Stops the preallocation thread.
     pub(super) fn end(&self) {
         *self.lock() = State::Ended;
         self.changed.notify_all();
     }
 }
 
-/// Tells the journal thread the outcome, also after a panic.
+/// A guard that publishes the result to the journal thread when dropped, even after a panic.
 struct Working<'a> {
     preallocation: &'a Preallocation,
     made: io::Result<Option<Arc<dyn File>>>,

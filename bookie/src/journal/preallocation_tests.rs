@@ -1,4 +1,4 @@
-//! Segments whose files are made ready before their turn: what is on the disk, and what a crash leaves.
+//! Tests segment preallocation: the content of prepared files, and their handling after a crash.
 
 use std::io;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::sync::mpsc;
 
 use magnetar_common::storage::{MemoryStorage, RealStorage, Unsynced};
 
-use super::preallocation::Wanted;
+use super::preallocation::PreallocationRequest;
 use super::record::Record;
 use super::segment::file_name;
 use super::*;
@@ -28,13 +28,13 @@ fn replayed(storage: &Arc<dyn Storage>, dir: &Path) -> (Replayed, Vec<Record>) {
     (end.unwrap(), records)
 }
 
-struct Stepping {
+struct SteppedJournal {
     journal: Journal<u64>,
     done: mpsc::Receiver<u64>,
 }
 
-impl Stepping {
-    fn start(storage: &Arc<dyn Storage>, dir: &Path) -> Stepping {
+impl SteppedJournal {
+    fn start(storage: &Arc<dyn Storage>, dir: &Path) -> SteppedJournal {
         let (send, done) = mpsc::channel();
         let hooks = Hooks {
             complete: Box::new(move |tokens| tokens.drain(..).for_each(|token| send.send(token).unwrap())),
@@ -45,10 +45,10 @@ impl Stepping {
         let options = Options { segment_bytes: SEGMENT, device, stepped: true };
         let end = replayed(storage, dir).0;
         let journal = Journal::start(storage.clone(), dir, instance(), options, end, hooks).unwrap();
-        Stepping { journal, done }
+        SteppedJournal { journal, done }
     }
 
-    /// One batch of one block for each number.
+    /// Writes one single-block batch for each number in `numbers`.
     fn batches(&self, numbers: std::ops::RangeInclusive<u64>) {
         for n in numbers {
             self.journal.queue.push(Submission { records: vec![record(n)], token: Some(n) });
@@ -58,7 +58,7 @@ impl Stepping {
     }
 }
 
-/// So many batches fill a segment, and half of one.
+/// Number of batches that fill a whole segment (`WHOLE`) and half a segment (`HALF`).
 const WHOLE: u64 = SEGMENT / 4096 - 1;
 const HALF: u64 = SEGMENT / 4096 / 2;
 
@@ -67,37 +67,40 @@ fn records(last: u64) -> Vec<Record> {
 }
 
 #[test]
-fn the_next_segment_is_written_from_end_to_end_before_its_turn_and_not_before_half_of_this_one() {
+fn the_next_segment_is_zeroed_once_the_active_one_is_half_full() {
     let dir = tempfile::tempdir().unwrap();
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);
-    let journal = Stepping::start(&storage, dir.path());
+    let journal = SteppedJournal::start(&storage, dir.path());
     let second = dir.path().join(file_name(2));
     journal.batches(1..=HALF - 1);
     assert!(!storage.exists(&second).unwrap());
     journal.batches(HALF..=HALF);
     let file = storage.open(&second).unwrap();
     assert_eq!((file.first_hole(0).unwrap(), file.len().unwrap()), (SEGMENT, SEGMENT));
-    assert_eq!(journal.journal.files.live_segments(), [1], "nothing is in it yet");
+    assert_eq!(journal.journal.files.live_segments(), [1], "the prepared segment is not live yet");
     journal.batches(HALF + 1..=WHOLE + 5);
     assert_eq!(journal.journal.files.live_segments(), [1, 2]);
     assert_eq!(replayed(&storage, dir.path()).1, records(WHOLE + 5));
 }
 
 #[test]
-fn what_was_prepared_is_free_after_a_crash_and_the_journal_goes_on_behind_it() {
+fn a_prepared_file_is_free_after_a_crash_and_the_journal_continues() {
     let disk = MemoryStorage::new();
     let dir = Path::new("/journal");
     disk.create_dir_all(dir).unwrap();
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
-    let journal = Stepping::start(&storage, dir);
+    let journal = SteppedJournal::start(&storage, dir);
     journal.batches(1..=HALF + 1);
     for unsynced in [Unsynced::Kept, Unsynced::Lost, Unsynced::Torn { seed: 7 }] {
         let storage: Arc<dyn Storage> = Arc::new(disk.crash(unsynced));
         let (end, found) = replayed(&storage, dir);
         assert_eq!((found, end.damage.len(), end.last_segment), (records(HALF + 1), 0, 2), "{unsynced:?}");
         assert_eq!(end.free, [dir.join(file_name(2))], "{unsynced:?}");
-        let journal = Stepping::start(&storage, dir);
-        assert!(!storage.exists(&dir.join(file_name(2))).unwrap(), "{unsynced:?}: it is used first");
+        let journal = SteppedJournal::start(&storage, dir);
+        assert!(
+            !storage.exists(&dir.join(file_name(2))).unwrap(),
+            "{unsynced:?}: the prepared file is recycled first"
+        );
         journal.batches(HALF + 2..=WHOLE * 2);
         assert_eq!(replayed(&storage, dir).1, records(WHOLE * 2), "{unsynced:?}");
     }
@@ -107,14 +110,14 @@ fn what_was_prepared_is_free_after_a_crash_and_the_journal_goes_on_behind_it() {
 fn a_segment_that_is_needed_while_it_is_being_made_is_written_no_further() {
     let dir = tempfile::tempdir().unwrap();
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);
-    let journal = Stepping::start(&storage, dir.path());
+    let journal = SteppedJournal::start(&storage, dir.path());
     let (calls, wanted) =
-        (std::cell::Cell::new(0), Wanted { instance: instance(), segment: 2, filled: true });
+        (std::cell::Cell::new(0), PreallocationRequest { instance: instance(), segment: 2, filled: true });
     let is_urgent = || calls.replace(calls.get() + 1) == 1;
     let file = journal.journal.files.prepare(wanted, &is_urgent).unwrap().unwrap();
     let hole = file.first_hole(0).unwrap();
     assert!(0 < hole && hole < SEGMENT, "{hole}");
-    assert_eq!(file.len().unwrap(), SEGMENT, "its space is taken all the same");
+    assert_eq!(file.len().unwrap(), SEGMENT, "the whole segment is still allocated");
 }
 
 #[test]
@@ -123,9 +126,9 @@ fn without_space_for_it_the_next_segment_is_made_when_its_turn_comes() {
     let dir = Path::new("/journal");
     disk.create_dir_all(dir).unwrap();
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());
-    let journal = Stepping::start(&storage, dir);
+    let journal = SteppedJournal::start(&storage, dir);
     journal.batches(1..=HALF - 1);
-    // The first write is the batch's, the second one prepares.
+    // The first write is the batch, and the second write belongs to preallocation.
     disk.fail_nth_write(2, io::ErrorKind::StorageFull);
     journal.batches(HALF..=HALF);
     assert!(!storage.exists(&dir.join(file_name(2))).unwrap());
@@ -134,7 +137,7 @@ fn without_space_for_it_the_next_segment_is_made_when_its_turn_comes() {
     assert_eq!(replayed(&storage, dir).1, records(WHOLE + 5));
 }
 
-/// A clean end once went well with a failed sync behind it.
+/// A preallocation failure after the last batch must be reported, even if the journal then stops cleanly.
 #[test]
 fn a_failed_preallocation_behind_the_last_batch_is_a_failure_of_the_journal() {
     for fails in [false, true] {
@@ -155,7 +158,7 @@ fn a_failed_preallocation_behind_the_last_batch_is_a_failure_of_the_journal() {
         if fails {
             disk.fail_nth_sync(1);
         }
-        preallocation.want(Wanted { instance: instance(), segment: 2, filled: false });
+        preallocation.want(PreallocationRequest { instance: instance(), segment: 2, filled: false });
         queue.stop();
         assert_eq!(writer.run(&mut |tokens| completed.append(tokens)).is_err(), fails);
         assert_eq!(completed, [1]);

@@ -1,7 +1,8 @@
-//! The journal's queue: records that wait to be written, and how far the journal is durable.
+//! Queues the records that are waiting to be written, and tracks the sequence number up to which the journal
+//! is durable.
 //!
-//! Callers append under a short lock; the journal thread takes a batch at a time. Sequences are given out here, so that
-//! the order of calls to [`Queue::push`] is the order of the journal.
+//! Callers append under a briefly held lock, and the journal thread takes one batch at a time. The queue
+//! assigns the sequence numbers, so the journal order is the order of the calls to [`Queue::push`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,10 +12,10 @@ use std::time::Duration;
 use super::record::Record;
 use super::sync_time::SyncTime;
 
-/// A batch grows no larger: beyond a few MiB a longer write only adds latency.
+/// Maximum size of a batch of several submissions. Beyond a few MiB, a larger write only adds latency.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Records that become durable together with `token` being handed back.
+/// A group of records to write, with an optional token that is completed once the records are durable.
 pub(crate) struct Submission<T> {
     pub(crate) records: Vec<Record>,
     pub(crate) token: Option<T>,
@@ -22,22 +23,24 @@ pub(crate) struct Submission<T> {
 
 struct State<T> {
     waiting: VecDeque<Submission<T>>,
-    /// The sequence that the next record gets.
+    /// The sequence number to assign to the next record.
     next_sequence: u64,
-    /// Every record up to this sequence is durable. `durable < next_sequence` always.
+    /// The sequence number up to which all records are durable. Invariant: `durable < next_sequence`.
     durable: u64,
-    /// Threads in [`Queue::wait_durable`]: without any, a system call to wake them is saved.
+    /// Number of threads blocked in [`Queue::wait_durable`]. If there are none, the system call to wake them
+    /// is skipped.
     waiting_for_progress: usize,
-    /// The journal thread waits for work, and was not woken yet.
+    /// Whether the journal thread is waiting for work and has not been notified yet.
     is_idle: bool,
-    /// The journal thread waits for disk space.
+    /// Whether the journal thread is waiting for disk space.
     short_of_space: bool,
     stopping: bool,
     failed: bool,
 }
 
 impl<T> State<T> {
-    /// Takes one batch.
+    /// Moves the next batch of submissions, up to [`BATCH_BYTES_MAX`] but at least one if any is queued, to
+    /// `into`.
     fn take(&mut self, into: &mut Vec<Submission<T>>) {
         let mut bytes = 0;
         while let Some(next) = self.waiting.front() {
@@ -51,19 +54,19 @@ impl<T> State<T> {
     }
 }
 
-/// See the module.
+/// The queue of submissions between the engine and the journal thread.
 pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
-    /// The journal thread sleeps here.
+    /// Wakes the journal thread when there is work or the journal is stopping.
     work: Condvar,
-    /// [`Queue::wait_durable`] sleeps here.
+    /// Wakes the threads blocked in [`Queue::wait_durable`].
     progress: Condvar,
-    /// Bytes that were written to fill up blocks since [`Queue::take_padding_bytes`].
+    /// Number of padding bytes written since the last call to [`Queue::take_padding_bytes`].
     padding_bytes: AtomicU64,
     pub(crate) sync_time: SyncTime,
 }
 
-/// The journal has failed, or was stopped before the record became durable.
+/// The error returned when the journal fails or stops before a record becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotDurable;
 
@@ -96,11 +99,11 @@ impl<T> Queue<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().expect("nothing panics while holding the journal queue")
+        self.state.lock().expect("the journal queue lock is not poisoned")
     }
 
-    /// Queues a submission; returns the sequence of its last record, or of the record before it when it has none.
-    /// After a failure or a stop the submission is dropped: its token never completes.
+    /// Queues a submission and returns the last sequence number assigned so far. If the journal has failed or
+    /// is stopping, the submission is dropped and its token is never completed.
     pub(crate) fn push(&self, submission: Submission<T>) -> u64 {
         let mut state = self.lock();
         if state.failed || state.stopping {
@@ -110,14 +113,15 @@ impl<T> Queue<T> {
         let last = state.next_sequence - 1;
         state.waiting.push_back(submission);
         if std::mem::take(&mut state.is_idle) {
-            // Or it would wake only to wait for the lock.
+            // Release the lock first, so that the journal thread does not wake up only to block on it.
             drop(state);
             self.work.notify_one();
         }
         last
     }
 
-    /// Blocks until there is work; fills `into` with at least one submission. False when stopped and empty.
+    /// Blocks until there is work, and then moves at least one submission to `into`. Returns false if the
+    /// journal is stopping and the queue is empty.
     pub(super) fn take(&self, into: &mut Vec<Submission<T>>) -> bool {
         let mut state = self.lock();
         while state.waiting.is_empty() {
@@ -125,25 +129,26 @@ impl<T> Queue<T> {
                 return false;
             }
             state.is_idle = true;
-            state = self.work.wait(state).expect("nothing panics while holding the journal queue");
+            state = self.work.wait(state).expect("the journal queue lock is not poisoned");
         }
         state.take(into);
         true
     }
 
-    /// Fills `into` with a batch of what is queued now; false when nothing is.
+    /// Moves one batch of queued submissions to `into` without blocking. Returns false if the queue is empty.
     pub(super) fn try_take(&self, into: &mut Vec<Submission<T>>) -> bool {
         let mut state = self.lock();
         state.take(into);
         !into.is_empty()
     }
 
-    /// Notes that everything up to `sequence` is durable; false when nothing may complete any more, after a failure.
+    /// Records that all records up to `sequence` are durable. Returns false if the journal has failed, in
+    /// which case no token may be completed.
     pub(super) fn set_durable(&self, sequence: u64) -> bool {
         let mut state = self.lock();
         assert!(
             sequence >= state.durable && sequence < state.next_sequence,
-            "durable only grows, behind what was assigned"
+            "the durable sequence number must not decrease or exceed the last assigned number"
         );
         state.durable = sequence;
         if state.waiting_for_progress > 0 {
@@ -152,18 +157,18 @@ impl<T> Queue<T> {
         !state.failed
     }
 
-    /// Every record with a sequence up to this one is durable.
+    /// Returns the sequence number up to which all records are durable.
     pub(crate) fn durable(&self) -> u64 {
         self.lock().durable
     }
 
-    /// The sequence of the record queued last.
+    /// Returns the sequence number of the most recently queued record.
     pub(crate) fn last_assigned(&self) -> u64 {
         self.lock().next_sequence - 1
     }
 
-    /// Blocks until `sequence` is durable, or until the journal waits for space, which the caller may have to free.
-    /// Returns the sequence up to which everything is durable.
+    /// Blocks until `sequence` is durable, or until the journal is waiting for disk space, which the caller
+    /// may need to free. Returns the durable sequence number, capped at `sequence`.
     pub(crate) fn wait_durable(&self, sequence: u64) -> Result<u64, NotDurable> {
         let mut state = self.lock();
         loop {
@@ -175,7 +180,7 @@ impl<T> Queue<T> {
                 return Err(NotDurable);
             }
             state.waiting_for_progress += 1;
-            state = self.progress.wait(state).expect("nothing panics while holding the journal queue");
+            state = self.progress.wait(state).expect("the journal queue lock is not poisoned");
             state.waiting_for_progress -= 1;
         }
     }
@@ -189,14 +194,15 @@ impl<T> Queue<T> {
         self.lock().short_of_space
     }
 
-    /// Blocks for `pause`; false at once when the journal is to end.
+    /// Sleeps for `pause` and returns true. Returns false immediately if the journal is stopping.
     pub(super) fn linger(&self, pause: Duration) -> bool {
         let state = self.lock();
         let waited = self.work.wait_timeout_while(state, pause, |state| !state.stopping);
-        !waited.expect("nothing panics while holding the journal queue").0.stopping
+        !waited.expect("the journal queue lock is not poisoned").0.stopping
     }
 
-    /// Drops what is queued. Nothing completes any more, and the journal thread ends.
+    /// Marks the journal as failed and drops the queued submissions. No further token is completed, and the
+    /// journal thread exits.
     pub(crate) fn fail(&self) {
         let mut state = self.lock();
         (state.failed, state.stopping) = (true, true);
@@ -205,7 +211,8 @@ impl<T> Queue<T> {
         self.progress.notify_all();
     }
 
-    /// The journal thread ends once it has written what is queued now; later submissions are dropped.
+    /// Makes the journal thread exit after it has written the queued submissions. Later submissions are
+    /// dropped.
     pub(super) fn stop(&self) {
         self.lock().stopping = true;
         self.work.notify_all();

@@ -1,7 +1,8 @@
-//! Reads one segment file front to back, in chunks, and trusts no length that it has not checked.
+//! Reads a journal segment file sequentially in chunks, and validates every length field before using it.
 //!
-//! Every read covers whole blocks, or ends at the file's end, so that the file may be read past the page cache: what
-//! was written past it is not in there, and to bring it in costs ten times the processor time.
+//! Each read covers whole blocks or ends at the end of the file, so that direct I/O can be used. Data written
+//! with direct I/O is not in the page cache, and reading it through the cache costs ten times as much CPU
+//! time.
 
 use std::io;
 use std::sync::Arc;
@@ -9,26 +10,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, align_up};
 
-use super::record::{self, BODY_BYTES_MAX, Header, Place, Record, Unreadable};
+use super::record::{self, BODY_BYTES_MAX, Header, Record, RecordPosition, Unreadable};
 use super::segment::HEADER_BYTES;
 
-/// Batches written past the page cache are padded with zeros to a multiple of this.
+/// The block size to which batches are padded with zeros when the journal uses direct I/O.
 pub(super) const BLOCK_BYTES: usize = 4096;
 
-/// Small against the write cache: replayed entries stay slices of the chunk that they were read in.
+/// Size of one read. It is small compared with the write cache, because a replayed entry keeps its whole
+/// chunk in memory.
 const CHUNK_BYTES: usize = 1 << 20;
 
 pub(crate) struct Reader {
     file: Arc<dyn File>,
     file_bytes: u64,
-    /// Offset in the file of the first byte of `window`.
+    /// File offset of the first byte of `window`.
     offset: u64,
-    /// Ends where a block or the file does, unless it is empty.
+    /// The buffered bytes. Unless empty, the buffer ends at a block boundary or at the end of the file.
     window: Bytes,
 }
 
 impl Reader {
-    /// Starts at the first record.
+    /// Creates a reader positioned just after the segment header.
     pub(crate) fn new(file: Arc<dyn File>) -> io::Result<Self> {
         let file_bytes = file.len()?;
         Ok(Reader { file, file_bytes, offset: HEADER_BYTES as u64, window: Bytes::new() })
@@ -38,7 +40,7 @@ impl Reader {
         self.offset
     }
 
-    /// Makes `want` bytes visible, or as many as the file has.
+    /// Buffers at least `want` bytes, or all remaining bytes if the file has fewer.
     fn fill(&mut self, want: usize) -> io::Result<()> {
         if self.window.len() >= want {
             return Ok(());
@@ -52,7 +54,8 @@ impl Reader {
         let next = self.offset + kept as u64;
         let start = next - next % ALIGNMENT as u64;
         let end = align_up(self.offset + size as u64).min(self.file_bytes);
-        // The kept bytes lie right before the block that is read behind them.
+        // Copy the already buffered bytes so that they end at the aligned position where the new data is
+        // read.
         let read_at = kept.next_multiple_of(ALIGNMENT);
         let mut chunk = AlignedBuffer::default();
         chunk.resize_stale(read_at + (end - start) as usize);
@@ -62,8 +65,9 @@ impl Reader {
         Ok(())
     }
 
-    /// The record at the current offset; `Ok(Err(_))` when the bytes there are none. Does not move.
-    pub(crate) fn peek(&mut self) -> io::Result<Result<(Place, Record, usize), Unreadable>> {
+    /// Decodes the record at the current offset without advancing. Returns `Ok(Err(_))` if the bytes there
+    /// are not a valid record.
+    pub(crate) fn peek(&mut self) -> io::Result<Result<(RecordPosition, Record, usize), Unreadable>> {
         self.fill(record::HEADER_BYTES)?;
         let Some(header) = Header::peek(&self.window) else { return Ok(Err(Unreadable::Short)) };
         if header.len > BODY_BYTES_MAX {
@@ -73,26 +77,27 @@ impl Reader {
         Ok(record::decode(&self.window))
     }
 
-    /// Up to `want` bytes at the current offset, unchecked; fewer where the file ends. Does not move.
-    pub(crate) fn look(&mut self, want: usize) -> io::Result<Bytes> {
+    /// Returns up to `want` unverified bytes at the current offset without advancing. Returns fewer bytes at
+    /// the end of the file.
+    pub(crate) fn peek_bytes(&mut self, want: usize) -> io::Result<Bytes> {
         self.fill(want)?;
         Ok(self.window.slice(..want.min(self.window.len())))
     }
 
-    /// Moves to any offset.
+    /// Moves the read position to `offset`.
     pub(crate) fn seek(&mut self, offset: u64) {
         self.offset = offset;
         self.window = Bytes::new();
     }
 
-    /// Moves on by `bytes` that were peeked.
+    /// Advances by `bytes`, which must already be buffered by a peek.
     pub(crate) fn skip(&mut self, bytes: usize) {
         self.window = self.window.slice(bytes..);
         self.offset += bytes as u64;
     }
 
-    /// Skips zeros up to the next multiple of [`BLOCK_BYTES`], the padding after a batch; false, unmoved, when there is
-    /// anything else, or none.
+    /// Skips the zero padding after a batch, up to the next multiple of [`BLOCK_BYTES`]. Returns false
+    /// without advancing if the offset is already aligned or the bytes are not all zero.
     pub(crate) fn skip_padding(&mut self) -> io::Result<bool> {
         let padding = (BLOCK_BYTES as u64 - self.offset % BLOCK_BYTES as u64) as usize % BLOCK_BYTES;
         self.fill(padding)?;
@@ -104,7 +109,8 @@ impl Reader {
         Ok(true)
     }
 
-    /// Moves to the next byte after the current one where a record of `segment` could begin; false at the end.
+    /// Advances to the next offset at which a record of `segment` could start. Returns false if there is no
+    /// such offset.
     pub(crate) fn seek_candidate(&mut self, segment: u64) -> io::Result<bool> {
         let needle = segment.to_be_bytes();
         self.fill(record::HEADER_BYTES)?;
@@ -117,10 +123,10 @@ impl Reader {
             if self.window.len() < record::HEADER_BYTES {
                 return Ok(false);
             }
-            // A record's segment id stands 8 bytes after its start.
+            // A record's segment id is 8 bytes after the start of the record.
             let searchable = &self.window[8..];
             if let Some(zeros) = zeros(searchable).checked_sub(8).filter(|zeros| *zeros > 0 && segment != 0) {
-                // A segment may be reserved far beyond its last record.
+                // Skip zeros quickly, because a segment file may be allocated far beyond its last record.
                 self.skip(zeros);
                 continue;
             }
@@ -141,7 +147,7 @@ impl Reader {
     }
 }
 
-/// How many bytes of zeros it begins with, counted in eights.
+/// Returns the number of leading zero bytes in `bytes`, rounded down to a multiple of 8.
 fn zeros(bytes: &[u8]) -> usize {
     let words = bytes.chunks_exact(8);
     8 * words.take_while(|word| **word == [0; 8]).count()
@@ -155,7 +161,7 @@ mod tests {
     use super::*;
 
     fn entry(n: u64) -> Record {
-        // Up to a third of a chunk.
+        // Entry sizes vary up to a third of a chunk.
         Record::Entry(vec![n as u8; 32 + (n * 7919 % (CHUNK_BYTES as u64 / 3)) as usize].into())
     }
 
@@ -165,7 +171,7 @@ mod tests {
         let (mut bytes, mut offsets) = (vec![0; HEADER_BYTES], Vec::new());
         for sequence in 0..60 {
             offsets.push(bytes.len() as u64);
-            let place = Place { segment: 7, sequence, batch_offset: 0 };
+            let place = RecordPosition { segment: 7, sequence, batch_offset: 0 };
             entry(sequence).encode(place, |part| bytes.put_slice(part));
         }
         assert!(bytes.len() > 4 * CHUNK_BYTES && !bytes.len().is_multiple_of(ALIGNMENT));
@@ -174,7 +180,7 @@ mod tests {
             bytes.resize(if direct { align_up(bytes.len() as u64) as usize } else { bytes.len() - 1 }, 0);
             std::fs::write(&path, &bytes).unwrap();
             let file = if direct { RealStorage.open_direct(&path) } else { RealStorage.open(&path) }.unwrap();
-            // Not every file system can.
+            // Some file systems do not support direct I/O.
             let is_direct = file.is_direct();
             let mut reader = Reader::new(file.clone()).unwrap();
             for (sequence, offset) in offsets.iter().enumerate() {
@@ -183,12 +189,12 @@ mod tests {
                 assert_eq!((place.sequence, &record), (sequence as u64, &entry(sequence as u64)));
                 reader.skip(length);
             }
-            assert!(reader.peek().unwrap().is_err(), "the end");
+            assert!(reader.peek().unwrap().is_err(), "there is no record after the last one");
             for (sequence, offset) in offsets.iter().enumerate().rev() {
                 reader.seek(*offset);
                 assert_eq!(reader.peek().unwrap().unwrap().1, entry(sequence as u64));
             }
-            assert_eq!(file.is_direct(), is_direct, "no read was refused");
+            assert_eq!(file.is_direct(), is_direct, "no read fell back to buffered I/O");
         }
     }
 }

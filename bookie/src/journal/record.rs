@@ -1,48 +1,51 @@
-//! One journal record and its format.
+//! Defines the journal record and its on-disk format.
 //!
 //! ```text
 //! crc32c:u32 | len:u32 | segment:u64 | sequence:u64 | batch_offset:u32 | kind:u8 | body[len]        (big-endian)
 //! ```
 //!
-//! - `crc32c` covers everything after itself. `len` counts the body only.
-//! - `segment` repeats the id of the segment header: bytes left over in a recycled file carry another id.
-//! - `sequence` grows by one from record to record over the whole life of the journal.
-//! - Everything before `sequence - batch_offset` was durable when the record was written: that is the first sequence of
-//!   the record's batch. (Earlier versions could write several batches at once; then it is that of the oldest.) So a
-//!   valid record that was written after an unreadable one had become durable proves just that: this is how replay
-//!   tells rot from a torn tail.
-//! - Zeros from a batch's end to the next multiple of 4096 of the file are padding: batches that go past the page cache
-//!   begin and end at such places.
+//! - `crc32c` covers all following bytes of the record. `len` is the length of the body only.
+//! - `segment` repeats the id in the segment header, so stale records in a recycled file are recognised by
+//!   their different id.
+//! - `sequence` increases by one per record over the whole lifetime of the journal.
+//! - `sequence - batch_offset` is the first sequence number of the record's batch, and all earlier records
+//!   were durable when this record was written. (In journals from releases that wrote several batches
+//!   concurrently, it refers to the oldest such batch.) A valid record can therefore prove that an earlier,
+//!   unreadable record had been durable. Replay uses this to distinguish corruption from a torn tail.
+//! - Zeros from the end of a batch to the next 4096-byte boundary are padding, because batches written with
+//!   direct I/O start and end on such boundaries.
 
 use bytes::{Buf, BufMut, Bytes};
 use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
 use magnetar_proto_base::ids::LedgerId;
 
-/// Bytes before a record's body.
+/// Size of the header that precedes a record's body.
 pub(crate) const HEADER_BYTES: usize = 29;
 
-/// The longest body: above the largest frame that a server can be configured to take.
+/// Maximum size of a record body. This is larger than any frame that a bookie can be configured to accept.
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes an entry body must have at least: ledger id, entry id and last-add-confirmed.
+/// Minimum size of an entry body, which starts with the ledger id, the entry id and the LAC.
 pub(crate) const ENTRY_BODY_BYTES_MIN: usize = 24;
 
 const MASTER_KEY_BYTES: usize = 20;
 
-/// A fact that the journal makes durable.
+/// A state change that is persisted in the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
-    /// An entry exactly as it came over the wire; its ledger id and entry id are its first 16 bytes.
+    /// An entry body exactly as received from the client. The first 16 bytes are the ledger id and the entry
+    /// id.
     Entry(Bytes),
-    /// The master key that the ledger was first seen with.
+    /// The master key with which a ledger was first written or fenced.
     MasterKey { ledger: LedgerId, key: [u8; 20] },
-    /// The ledger takes no more ordinary adds.
+    /// A fence, after which the ledger rejects ordinary adds.
     Fence { ledger: LedgerId },
-    /// The explicit LAC blob of the ledger, replacing an older one.
+    /// A ledger's explicit LAC, which replaces any earlier explicit LAC.
     ExplicitLac { ledger: LedgerId, body: Bytes },
 }
 
-/// Kind bytes. Zero is never a kind, so that zeroed blocks cannot look like a record; 5..=15 are reserved.
+/// The values of a record's `kind` byte. Zero is never used, so that zeroed blocks cannot be mistaken for a
+/// record. The values 5 to 15 are reserved.
 mod kind {
     pub(super) const ENTRY: u8 = 1;
     pub(super) const MASTER_KEY: u8 = 2;
@@ -50,35 +53,36 @@ mod kind {
     pub(super) const EXPLICIT_LAC: u8 = 4;
 }
 
-/// Where a record stands in the journal.
+/// The position of a record in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RecordPosition {
     pub(crate) segment: u64,
     pub(crate) sequence: u64,
-    /// How many records right before it were not yet known to be durable when it was written.
+    /// Number of immediately preceding records that were not yet known to be durable when this record was
+    /// written.
     pub(crate) batch_offset: u32,
 }
 
-impl Place {
-    /// Everything before this sequence was durable when the record was written.
+impl RecordPosition {
+    /// Returns the sequence number before which all records were durable when this record was written.
     pub(crate) fn durable_before(&self) -> u64 {
         self.sequence.saturating_sub(u64::from(self.batch_offset))
     }
 }
 
-/// Why bytes are not a record.
+/// The reason why bytes cannot be decoded as a journal record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// The bytes end before the record does.
+    /// The record is truncated.
     Short,
-    /// The checksum does not match, or a valid checksum covers a length that cannot be.
+    /// The checksum does not match, or the length field exceeds the maximum body size.
     Checksum,
-    /// The checksum matches but the body is not one this version can understand.
-    Meaning,
+    /// The checksum matches, but this version does not support the record's kind or body.
+    Unsupported,
 }
 
 impl Record {
-    /// Bytes of the whole record in the journal.
+    /// Returns the encoded size of the record, including its header.
     pub(crate) fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.body_len()
     }
@@ -92,8 +96,9 @@ impl Record {
         }
     }
 
-    /// Hands the record's bytes to `put`, piece after piece: [`encoded_len`](Self::encoded_len) in all.
-    pub(crate) fn encode(&self, place: Place, mut put: impl FnMut(&[u8])) {
+    /// Encodes the record and passes its bytes to `put` in pieces, which add up to
+    /// [`encoded_len`](Self::encoded_len).
+    pub(crate) fn encode(&self, place: RecordPosition, mut put: impl FnMut(&[u8])) {
         let (kind, ledger, tail): (u8, Option<LedgerId>, &[u8]) = match self {
             Record::Entry(body) => (kind::ENTRY, None, body),
             Record::MasterKey { ledger, key } => (kind::MASTER_KEY, Some(*ledger), key),
@@ -102,7 +107,10 @@ impl Record {
         };
         let mut head = [0; HEADER_BYTES + 8];
         let mut rest = &mut head[4..];
-        rest.put_u32(u32::try_from(self.body_len()).expect("bodies are bounded by the frame limit"));
+        rest.put_u32(
+            u32::try_from(self.body_len())
+                .expect("the frame limit keeps the length of a record body within a u32"),
+        );
         rest.put_u64(place.segment);
         rest.put_u64(place.sequence);
         rest.put_u32(place.batch_offset);
@@ -134,16 +142,17 @@ impl Record {
     }
 }
 
-/// The fixed part of a record, read without trusting it.
+/// The header fields of a record, parsed without verifying the checksum.
 pub(crate) struct Header {
     crc: u32,
     pub(crate) len: usize,
-    pub(crate) place: Place,
+    pub(crate) place: RecordPosition,
     kind: u8,
 }
 
 impl Header {
-    /// Reads the header at the start of `bytes`; `None` when there are fewer than [`HEADER_BYTES`].
+    /// Parses the header at the start of `bytes`. Returns `None` if there are fewer than [`HEADER_BYTES`]
+    /// bytes.
     pub(crate) fn peek(mut bytes: &[u8]) -> Option<Header> {
         if bytes.len() < HEADER_BYTES {
             return None;
@@ -151,7 +160,7 @@ impl Header {
         Some(Header {
             crc: bytes.get_u32(),
             len: bytes.get_u32() as usize,
-            place: Place {
+            place: RecordPosition {
                 segment: bytes.get_u64(),
                 sequence: bytes.get_u64(),
                 batch_offset: bytes.get_u32(),
@@ -160,14 +169,14 @@ impl Header {
         })
     }
 
-    /// Whether it says that the record is an entry.
+    /// Returns whether the header's kind is an entry.
     pub(crate) fn is_entry(&self) -> bool {
         self.kind == kind::ENTRY
     }
 }
 
-/// Decodes the record at the start of `bytes`; returns its length too.
-pub(crate) fn decode(bytes: &Bytes) -> Result<(Place, Record, usize), Unreadable> {
+/// Decodes the record at the start of `bytes`, and returns its position, the record and its encoded length.
+pub(crate) fn decode(bytes: &Bytes) -> Result<(RecordPosition, Record, usize), Unreadable> {
     let header = Header::peek(bytes).ok_or(Unreadable::Short)?;
     if header.len > BODY_BYTES_MAX {
         return Err(Unreadable::Checksum);
@@ -180,7 +189,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(Place, Record, usize), Unreadable
         return Err(Unreadable::Checksum);
     }
     let record =
-        Record::decode_body(header.kind, bytes.slice(HEADER_BYTES..end)).ok_or(Unreadable::Meaning)?;
+        Record::decode_body(header.kind, bytes.slice(HEADER_BYTES..end)).ok_or(Unreadable::Unsupported)?;
     Ok((header.place, record, end))
 }
 
@@ -190,7 +199,7 @@ mod tests {
 
     use super::*;
 
-    const PLACE: Place = Place { segment: 7, sequence: 42, batch_offset: 2 };
+    const POSITION: RecordPosition = RecordPosition { segment: 7, sequence: 42, batch_offset: 2 };
 
     fn samples() -> Vec<Record> {
         vec![
@@ -202,21 +211,21 @@ mod tests {
     }
 
     #[test]
-    fn decode_gives_back_what_was_encoded() {
+    fn encode_and_decode_round_trip() {
         for record in samples() {
             let mut out = BytesMut::new();
-            record.encode(PLACE, |bytes| out.put_slice(bytes));
+            record.encode(POSITION, |bytes| out.put_slice(bytes));
             assert_eq!(out.len(), record.encoded_len());
             let len = out.len();
             out.put_slice(b"what follows");
-            assert_eq!(decode(&out.freeze()), Ok((PLACE, record, len)));
+            assert_eq!(decode(&out.freeze()), Ok((POSITION, record, len)));
         }
     }
 
     #[test]
     fn fence_record_has_its_golden_bytes() {
         let mut out = BytesMut::new();
-        Record::Fence { ledger: LedgerId(0x0102) }.encode(PLACE, |bytes| out.put_slice(bytes));
+        Record::Fence { ledger: LedgerId(0x0102) }.encode(POSITION, |bytes| out.put_slice(bytes));
         let mut golden = BytesMut::new();
         golden.put_slice(&[0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 42, 0, 0, 0, 2, 3]);
         golden.put_slice(&[0, 0, 0, 0, 0, 0, 1, 2]);
@@ -228,7 +237,7 @@ mod tests {
     fn every_flipped_bit_and_every_cut_is_noticed() {
         for record in samples() {
             let mut out = BytesMut::new();
-            record.encode(PLACE, |bytes| out.put_slice(bytes));
+            record.encode(POSITION, |bytes| out.put_slice(bytes));
             for cut in 0..out.len() {
                 assert!(decode(&Bytes::copy_from_slice(&out[..cut])).is_err(), "cut at {cut}");
             }

@@ -1,4 +1,4 @@
-//! Replays what the journal holds after a checkpoint: see [`super::walk`] for what counts.
+//! Replays the journal records that follow a checkpoint. [`super::walk`] decides which records are valid.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,16 +12,17 @@ use super::record::Record;
 use super::walk::{Begin, Seen, SegmentFile, list, walk};
 use crate::identity::InstanceId;
 
-/// The checkpoint's facts about the journal.
+/// The journal position, taken from the checkpoint, at which replay starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplayFrom {
-    /// The lowest segment still needed; `None` without a checkpoint: the journal may be absent or begins at 1.
+    /// The id of the oldest segment that is still needed. `None` if there is no checkpoint; the journal is
+    /// then either absent or starts at segment 1.
     pub(crate) floor: Option<u64>,
-    /// Everything up to this sequence is covered.
+    /// The sequence number of the last record that the checkpoint covers.
     pub(crate) sequence: u64,
 }
 
-/// Where a journal goes on after a replay.
+/// The journal's state after replay, from which writing continues.
 #[derive(Debug)]
 pub(crate) struct Replayed {
     pub(crate) next_sequence: u64,
@@ -29,30 +30,32 @@ pub(crate) struct Replayed {
     pub(super) live: Vec<Segment>,
     pub(super) free: Vec<PathBuf>,
     pub(super) next_free_number: u64,
-    /// The last live segment, when it was begun and no record in it was found.
+    /// The id of the last live segment, if it has a header but no records.
     pub(super) unused: Option<u64>,
-    /// Acknowledged records that are lost here. Not empty: nothing may be called absent any more.
+    /// The ranges of possibly acknowledged records that were lost. If there are any, no entry may be reported
+    /// as absent.
     pub(crate) damage: Vec<Damage>,
 }
 
-/// Why a journal cannot be replayed at all.
+/// The reason why a journal cannot be replayed at all.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     #[error("cannot read the journal: {0}")]
     Io(#[from] io::Error),
     #[error(
-        "journal segment {segment:016x} has format version {version}, newer than this program understands"
+        "journal segment {segment:016x} has format version {version}, which is newer than this program \
+         supports"
     )]
     Newer { segment: u64, version: u32 },
     #[error("journal segment {segment:016x} was written by another bookie")]
     Foreign { segment: u64 },
     #[error(
-        "journal record {sequence} in segment {segment:016x} is of a kind this program does not understand"
+        "journal record {sequence} in segment {segment:016x} has a type that this program does not support"
     )]
     UnknownRecord { segment: u64, sequence: u64 },
 }
 
-/// Replays everything after `from`, in order, through `apply(sequence, record)`.
+/// Calls `apply(sequence, record)` for every journal record after `from`, in order.
 pub(crate) fn replay<E: From<ReplayError>>(
     storage: &Arc<dyn Storage>,
     dir: &Path,
@@ -98,7 +101,8 @@ pub(crate) fn replay<E: From<ReplayError>>(
 }
 
 impl Replayed {
-    /// Notes what is no record.
+    /// Updates the replay state for a walk event other than a record, such as a segment header or a damaged
+    /// range.
     fn take(&mut self, file: &SegmentFile, seen: Seen, covered: u64) -> Result<(), ReplayError> {
         let segment = file.id;
         let (offset, (first, last)) = match seen {
@@ -106,14 +110,14 @@ impl Replayed {
                 if !header_whole {
                     tracing::error!(
                         segment,
-                        "the header of a journal segment is damaged; its records are read all the same"
+                        "the header of a journal segment is damaged; replaying its records anyway"
                     );
                 }
                 self.live.push(Segment { segment, first_sequence: first });
                 return Ok(());
             }
             Seen::Segment(Begin::BelowFloor | Begin::NeverBegun | Begin::Free) => {
-                // The file of a segment takes a free name when it is first used again. Until then its old one is harmless.
+                // The file keeps its old segment name until it is reused. That name is harmless until then.
                 self.free.push(file.path.clone());
                 return Ok(());
             }

@@ -1,5 +1,5 @@
-//! Runs the writer, on the journal's thread or step by step for a simulation, and reports its failure. Nothing is written
-//! after a failure.
+//! Runs the journal writer, either on the journal thread or step by step in a simulation, and reports its
+//! failure. Nothing is written after a failure.
 
 use std::io;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use super::Hooks;
 use super::queue::Queue;
 use super::writer::Writer;
 
-/// See the module.
+/// Drives the journal writer and reports its first failure.
 pub(super) struct Runner<T> {
     writer: Writer<T>,
     queue: Arc<Queue<T>>,
     complete: super::Complete<T>,
-    /// `None` once it was called.
-    failed: Option<super::Failed>,
+    /// The failure callback, or `None` after it has been called.
+    failed: Option<super::OnFailure>,
 }
 
 impl<T> Runner<T> {
@@ -22,13 +22,13 @@ impl<T> Runner<T> {
         Runner { writer, queue, complete: hooks.complete, failed: Some(hooks.failed) }
     }
 
-    /// Writes until the queue is stopped and drained, or a write fails.
+    /// Writes batches until the queue is stopped and drained, or until a write fails.
     pub(super) fn run(mut self) {
         let ended = self.writer.run(&mut *self.complete);
         self.report(ended);
     }
 
-    /// See [`Writer::step`]; false after a failure, too.
+    /// Writes one batch with [`Writer::step`]. Returns false if nothing is queued or the journal has failed.
     pub(super) fn step(&mut self) -> bool {
         if self.failed.is_none() {
             return false;
@@ -42,7 +42,8 @@ impl<T> Runner<T> {
             Ok(done) => return Some(done),
             Err(failure) => failure,
         };
-        // Before the queue fails, so that a thread which finds it failed finds the reason too.
+        // Report the error before marking the queue as failed, so that any thread that sees the failed queue
+        // also finds the cause.
         if let Some(failed) = self.failed.take() {
             failed(failure);
         }

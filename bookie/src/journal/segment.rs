@@ -1,61 +1,63 @@
-//! The header of a journal segment file.
+//! Defines the header and the file names of journal segments.
 //!
 //! ```text
 //! 0 magic[8] | 8 version:u32 | 12 identity[16] | 28 segment:u64 | 36 first_sequence:u64 | 44 crc32c:u32 | zeros to 512
 //! ```
 //!
-//! Big-endian; the checksum covers the 44 bytes before it. Records start at byte 512. The header is durable before the
-//! segment's first record is written.
+//! Integers are big-endian, and the checksum covers the preceding 44 bytes. Records start at byte 512. The
+//! header is durable before the segment's first record is written.
 //!
-//! A file that is prepared before its segment begins has a mark in the header's place: of the same form, with another
-//! magic and no first sequence. It proves that no record of the segment was written, whatever else the file holds.
+//! A preallocated file has a preallocation mark instead of the header. The mark has the same layout, with a
+//! different magic value and a first sequence number of 0. It proves that no record of the segment was
+//! written, regardless of the rest of the file.
 
 use bytes::{Buf, BufMut, BytesMut};
 use magnetar_proto_base::checksum::crc32c;
 
 use crate::identity::InstanceId;
 
-/// Bytes of the header: one sector, which no known disk tears.
+/// Size of a segment header. The header is one sector, which disks write atomically.
 pub(crate) const HEADER_BYTES: usize = 512;
 
-/// Version this code writes; it reads 1..=VERSION.
+/// The journal format version that this code writes. Versions `1..=VERSION` can be read.
 pub(crate) const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"MAGJRNL\n";
 const MARK_MAGIC: [u8; 8] = *b"MAGJNXT\n";
 const CHECKED_BYTES: usize = 44;
 
-/// The content of a segment's header.
+/// The fields of a journal segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) instance: InstanceId,
-    /// Ids only grow; a recycled file gets a new one.
+    /// The segment id. Ids only increase, and a recycled file gets a new id.
     pub(crate) segment: u64,
-    /// Sequence of the first record that may stand in this segment.
+    /// The sequence number of the first record that can be in this segment.
     pub(crate) first_sequence: u64,
 }
 
-/// Why a segment header cannot be used.
+/// The reason why a segment header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
-    /// Not a header, or a damaged one.
+    /// The bytes are not a segment header, or the header is damaged.
     Damaged,
-    /// A whole header written by a newer version of this program.
+    /// The header is valid but has a newer format version than this program supports.
     Newer { version: u32 },
 }
 
 impl SegmentHeader {
-    /// The header's bytes, padded to [`HEADER_BYTES`].
+    /// Encodes the header, padded to [`HEADER_BYTES`].
     pub(crate) fn encode(&self) -> BytesMut {
         self.encode_as(MAGIC)
     }
 
-    /// The mark of a file in which `segment` has not begun, padded to [`HEADER_BYTES`].
+    /// Encodes the preallocation mark for `segment`, padded to [`HEADER_BYTES`]. The mark shows that the
+    /// segment has not been started.
     pub(crate) fn encode_mark(instance: InstanceId, segment: u64) -> BytesMut {
         SegmentHeader { instance, segment, first_sequence: 0 }.encode_as(MARK_MAGIC)
     }
 
-    /// Whether the bytes are the mark of a file in which `segment` has not begun.
+    /// Returns whether `bytes` starts with the preallocation mark for `segment`.
     pub(crate) fn is_mark(bytes: &[u8], instance: InstanceId, segment: u64) -> bool {
         let mark = SegmentHeader::encode_mark(instance, segment);
         bytes.len() >= CHECKED_BYTES + 4 && bytes[..CHECKED_BYTES + 4] == mark[..CHECKED_BYTES + 4]
@@ -73,7 +75,7 @@ impl SegmentHeader {
         out
     }
 
-    /// Reads a header.
+    /// Decodes and verifies a segment header.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderError> {
         if bytes.len() < CHECKED_BYTES + 4 || bytes[..8] != MAGIC {
             return Err(HeaderError::Damaged);
@@ -96,22 +98,22 @@ impl SegmentHeader {
     }
 }
 
-/// Name of the file of a live segment.
+/// Returns the file name of a live segment.
 pub(crate) fn file_name(segment: u64) -> String {
     format!("journal-{segment:016x}")
 }
 
-/// Name of a file whose content is free to be overwritten.
+/// Returns the file name of a free file, which may be recycled as a new segment.
 pub(crate) fn free_name(number: u64) -> String {
     format!("free-{number:016x}")
 }
 
-/// The segment id in a file name made by [`file_name`].
+/// Parses the segment id from a name produced by [`file_name`].
 pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     parse(name, "journal-")
 }
 
-/// The number in a file name made by [`free_name`].
+/// Parses the number from a name produced by [`free_name`].
 pub(crate) fn parse_free_name(name: &str) -> Option<u64> {
     parse(name, "free-")
 }
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn decode_gives_back_what_was_encoded() {
+    fn encode_and_decode_round_trip() {
         assert_eq!(SegmentHeader::decode(&header().encode()), Ok(header()));
     }
 
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_version_is_told_apart_from_damage() {
+    fn newer_version_is_distinguished_from_damage() {
         let mut bytes = header().encode();
         bytes[11] = 9;
         assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Damaged));

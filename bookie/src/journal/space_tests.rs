@@ -1,4 +1,5 @@
-//! A disk that others fill in one go: the journal waits for space, loses nothing, and ends when it is told to.
+//! Tests the journal on a disk that another program suddenly fills. The journal must wait for space, lose
+//! nothing, and still stop on request.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,8 @@ const DIR: &str = "/journal";
 const NOTHING: ReplayFrom = ReplayFrom { floor: None, sequence: 0 };
 const SEGMENT: u64 = 64 << 10;
 
-/// Some are written to blocks that are filled before, some to blocks that are merely reserved.
+/// Returns test record `n`. Most records are small and go to zeroed blocks, and every fourth is large and
+/// goes to blocks that are only allocated.
 fn record(n: u64) -> Record {
     let mut bytes = body(1, n).to_vec();
     bytes.resize(if n.is_multiple_of(4) { 150 << 10 } else { 9 << 10 }, n as u8);
@@ -79,12 +81,12 @@ impl Running {
         }
     }
 
-    /// Fills the disk under records that are being written, and returns when one found no space.
+    /// Fills the disk, submits records, and returns once a journal write has failed for lack of space.
     fn fill(&self, numbers: impl IntoIterator<Item = u64>) {
         let refused = self.disk.refused_for_space();
         self.disk.set_free(0);
         self.submit(numbers);
-        // Files that are prepared for later are refused too.
+        // Wait for several failures, because preallocation also fails for lack of space.
         while self.disk.refused_for_space() < refused + 3 {
             std::thread::yield_now();
         }
@@ -92,7 +94,7 @@ impl Running {
 }
 
 #[test]
-fn what_finds_no_space_becomes_durable_when_there_is_some() {
+fn records_blocked_by_a_full_disk_become_durable_when_space_is_freed() {
     for device in [JournalDevice::Buffered, JournalDevice::Direct] {
         let running = Running::start(device);
         running.submit(1..=5);

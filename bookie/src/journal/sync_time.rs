@@ -1,13 +1,14 @@
-//! How long the journal's syncs take now. Background writers pause for that long after each piece, so that they take less of a
-//! disk the slower it answers.
+//! Tracks the recent latency of journal syncs. Background writers pause for that long after each write, so
+//! that they use less of the disk when it is slow.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Background work must go on beside the slowest journal.
+/// Maximum pause of a background writer, so that background work makes progress even when the journal is very
+/// slow.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// A journal without a sync for so long needs no regard.
+/// Time without a sync after which the journal counts as idle and background writers stop pausing.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -15,21 +16,22 @@ pub(crate) struct SyncTime(Mutex<Recent>);
 
 #[derive(Default)]
 struct Recent {
-    /// Rises at once, and falls by an eighth with each quicker sync.
-    took: Duration,
+    /// The estimated sync latency. It rises immediately after a slow sync, and decays by an eighth with each
+    /// faster sync.
+    latency: Duration,
     ended: Duration,
 }
 
 impl SyncTime {
     pub(super) fn record(&self, begun: Duration, ended: Duration) {
         let mut recent = self.0.lock();
-        *recent = Recent { took: (ended - begun).max(recent.took * 7 / 8).min(PAUSE_MAX), ended };
+        *recent = Recent { latency: (ended - begun).max(recent.latency * 7 / 8).min(PAUSE_MAX), ended };
     }
 
-    /// For a background writer that has just written a piece.
+    /// Returns how long a background writer should pause after a write.
     pub(crate) fn pause(&self, now: Duration) -> Duration {
         let recent = self.0.lock();
-        if now < recent.ended + IDLE_AFTER { recent.took } else { Duration::ZERO }
+        if now < recent.ended + IDLE_AFTER { recent.latency } else { Duration::ZERO }
     }
 }
 

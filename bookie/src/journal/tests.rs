@@ -318,7 +318,7 @@ fn segment_with_a_hole(durable_before: u64) -> Arc<dyn Storage> {
     for (sequence, durable_before) in [(1, 1), (3, durable_before)] {
         let batch_offset = (sequence - durable_before) as u32;
         let mut bytes = AlignedBuffer::default();
-        let place = record::Place { segment: 1, sequence, batch_offset };
+        let place = record::RecordPosition { segment: 1, sequence, batch_offset };
         Record::Entry(body(1, sequence)).encode(place, |part| bytes.extend_from_slice(part));
         bytes.pad();
         file.write_all_at(&bytes, sequence * 4096).unwrap();

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, Storage};
 
 use super::reader::Reader;
-use super::record::{self, BODY_BYTES_MAX, Header, Place, Record, Unreadable};
+use super::record::{self, BODY_BYTES_MAX, Header, Record, RecordPosition, Unreadable};
 use super::replay::ReplayFrom;
 use super::segment::{HEADER_BYTES, HeaderError, SegmentHeader, file_name, parse_file_name, parse_free_name};
 use crate::identity::InstanceId;
@@ -70,7 +70,7 @@ pub(crate) struct Hole {
 pub(crate) enum Seen {
     Segment(Begin),
     Record {
-        place: Place,
+        place: RecordPosition,
         record: Record,
         bytes: u64,
     },
@@ -278,8 +278,8 @@ impl Live {
                     padded_from.get_or_insert(offset);
                     continue;
                 }
-                Err(Unreadable::Meaning) => {
-                    let head = reader.look(record::HEADER_BYTES)?;
+                Err(Unreadable::Unsupported) => {
+                    let head = reader.peek_bytes(record::HEADER_BYTES)?;
                     let header = Header::peek(&head).filter(|header| self.is_at(header.place, expected));
                     if let Some(header) = header {
                         let bytes = record::HEADER_BYTES + header.len;
@@ -300,7 +300,7 @@ impl Live {
                 }
                 _ => {}
             }
-            let head = reader.look(record::HEADER_BYTES)?;
+            let head = reader.peek_bytes(record::HEADER_BYTES)?;
             let (end, sequence) = match (self.resume(&mut reader, expected)?, self.next_first) {
                 (Resume::At { offset, sequence }, _) => (offset, sequence),
                 (Resume::Nothing, Some(next)) => (end_of(&head, offset, self.file.bytes), next),
@@ -322,7 +322,7 @@ impl Live {
                 let is_one = sequence - expected == 1
                     && end - offset <= (record::HEADER_BYTES + BODY_BYTES_MAX) as u64;
                 reader.seek(offset);
-                let damaged = is_one.then(|| reader.look((end - offset) as usize)).transpose()?;
+                let damaged = is_one.then(|| reader.peek_bytes((end - offset) as usize)).transpose()?;
                 let covered = missing.1 <= self.covered;
                 see(Seen::Hole(Hole { offset, end, missing, covered, damaged, unknown: false }))?;
             }
@@ -332,7 +332,7 @@ impl Live {
         Ok(expected)
     }
 
-    fn is_at(&self, place: Place, sequence: u64) -> bool {
+    fn is_at(&self, place: RecordPosition, sequence: u64) -> bool {
         place.segment == self.file.id && place.sequence == sequence
     }
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, is_full};
 
-use super::active::Active;
+use super::active::ActiveSegment;
 use super::device::Device;
 use super::files::Files;
-use super::preallocation::{Preallocation, Wanted};
+use super::preallocation::{Preallocation, PreallocationRequest};
 use super::queue::{Queue, Submission};
-use super::record::Place;
+use super::record::RecordPosition;
 use super::segment::SegmentHeader;
 use crate::identity::InstanceId;
 use crate::metrics::Metrics;
@@ -40,7 +40,7 @@ pub(super) struct Writer<T> {
     /// A full disk is waited for; otherwise it is a failure.
     waits_for_space: bool,
     /// `None` until the first segment has begun.
-    active: Option<Active>,
+    active: Option<ActiveSegment>,
     /// The segment to begin next.
     next_segment: u64,
     /// Everything before it is durable.
@@ -153,7 +153,7 @@ impl<T> Writer<T> {
     fn encode(&mut self, batch: &[Submission<T>], bytes: &mut AlignedBuffer) {
         let segment = self.active().segment;
         for (batch_offset, record) in (0..).zip(batch.iter().flat_map(|s| &s.records)) {
-            let place = Place { segment, sequence: self.next_sequence, batch_offset };
+            let place = RecordPosition { segment, sequence: self.next_sequence, batch_offset };
             record.encode(place, |part| bytes.extend_from_slice(part));
             self.next_sequence += 1;
         }
@@ -199,13 +199,17 @@ impl<T> Writer<T> {
     fn preallocate(&mut self, batch_bytes: u64) -> io::Result<()> {
         if !self.preallocating && self.active().is_half_full() {
             let (instance, segment) = (self.instance, self.next_segment);
-            self.preallocation.want(Wanted { instance, segment, filled: !Active::is_large(batch_bytes) });
+            self.preallocation.want(PreallocationRequest {
+                instance,
+                segment,
+                filled: !ActiveSegment::is_large(batch_bytes),
+            });
             self.preallocating = true;
         }
         if self.preallocation.has_failed() { self.preallocation.take().map(drop) } else { Ok(()) }
     }
 
-    fn active(&mut self) -> &mut Active {
+    fn active(&mut self) -> &mut ActiveSegment {
         self.active.as_mut().expect("a segment is begun before a record is written")
     }
 
@@ -218,7 +222,7 @@ impl<T> Writer<T> {
         let begun = self.preallocation.take().and_then(|file| self.files.begin(&header, file));
         self.metrics.journal.began_segment(self.metrics.now() - since, &begun);
         let (file, first_record) = begun?;
-        self.active = Some(Active::new(segment, file, first_record, self.files.segment_bytes)?);
+        self.active = Some(ActiveSegment::new(segment, file, first_record, self.files.segment_bytes)?);
         self.next_segment = segment + 1;
         self.preallocating = false;
         Ok(())

@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use magnetar_proto_base::checksum::crc32c;
 
-use crate::journal::record::{self, Place, Record};
+use crate::journal::record::{self, Record, RecordPosition};
 
 /// The longest record tried: at this length one result in 8,000 is wrong.
 const RECORD_BYTES_MAX: usize = 64 << 10;
@@ -32,7 +32,7 @@ const STEP: [u32; 256] = {
 };
 
 /// The journal record that these bytes were, if one flipped bit explains their damage.
-pub(super) fn mended_record(damaged: &[u8]) -> Option<(Place, Record)> {
+pub(super) fn mended_record(damaged: &[u8]) -> Option<(RecordPosition, Record)> {
     if damaged.len() > RECORD_BYTES_MAX || damaged.len() < record::HEADER_BYTES {
         return None;
     }
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn every_single_flipped_bit_is_undone() {
-        let place = Place { segment: 7, sequence: 42, batch_offset: 2 };
+        let place = RecordPosition { segment: 7, sequence: 42, batch_offset: 2 };
         let record = Record::Entry(body(3, 5));
         let mut whole = BytesMut::new();
         record.encode(place, |part| whole.extend_from_slice(part));
@@ -86,9 +86,10 @@ mod tests {
     #[test]
     fn larger_damage_is_not_explained_away() {
         let mut bytes = BytesMut::new();
-        Record::Entry(body(3, 5)).encode(Place { segment: 7, sequence: 42, batch_offset: 2 }, |part| {
-            bytes.extend_from_slice(part)
-        });
+        Record::Entry(body(3, 5))
+            .encode(RecordPosition { segment: 7, sequence: 42, batch_offset: 2 }, |part| {
+                bytes.extend_from_slice(part)
+            });
         bytes[30..60].fill(0xa5);
         assert_eq!(mended_record(&bytes), None);
     }

@@ -13,7 +13,7 @@ use super::store::{Store, most_named};
 use super::{Dirs, OfflineError};
 use crate::checkpoint::{self, Decoded};
 use crate::identity::IdentityError;
-use crate::journal::record::{self, Header, Place, Record};
+use crate::journal::record::{self, Header, Record, RecordPosition};
 use crate::journal::segment::HEADER_BYTES;
 use crate::journal::walk::{Begin, Hole, Seen, SegmentFile};
 
@@ -165,7 +165,7 @@ fn copy_finding(store: &Store, path: PathBuf, found: &Decoded) -> Option<Finding
         return (newest > number).then(|| Finding::new(Weight::Note, What::Checkpoint, path, detail));
     };
     // A change that was not written to its end is shorter than it says, unless the disk wrote its blocks out of order.
-    if found.is_cut {
+    if found.is_truncated {
         let detail = format!("the copy ends in a change that was not written to its end; {behind}");
         return Some(Finding::new(Weight::Note, What::Checkpoint, path, detail).at(offset, 0));
     }
@@ -256,7 +256,7 @@ fn hole_finding(file: &SegmentFile, hole: &Hole) -> Finding {
 /// The ids that a damaged record names, and whether they are certain: they are when exactly one flipped bit explains
 /// the damage.
 fn claimed_ids(segment: u64, sequence: u64, damaged: &[u8]) -> Option<(u64, u64, bool)> {
-    let fits = |place: Place| place.segment == segment && place.sequence == sequence;
+    let fits = |place: RecordPosition| place.segment == segment && place.sequence == sequence;
     let ids = |mut body: &[u8]| Some((body.try_get_u64().ok()?, body.try_get_u64().ok()?));
     if let Some((_, record)) = mended_record(damaged).filter(|(place, _)| fits(*place)) {
         let Record::Entry(body) = record else { return None };

@@ -13,7 +13,7 @@ use super::outbound::Queue;
 use super::read_queue::Waiting;
 use super::v3::response::{self, ToldLac};
 use crate::cache::Span;
-use crate::engine::{Lookup, Place, Turn, is_entry};
+use crate::engine::{EntryLocation, Lookup, Turn, is_entry};
 
 /// Fixed part of a batch read's answer as clients count it, and what each entry adds to its own size.
 const BATCH_FIXED_BYTES: usize = 36;
@@ -136,7 +136,7 @@ pub(super) trait View {
 impl<T: Send + 'static> View for Turn<'_, T> {
     fn fetch(&mut self, ledger: LedgerId, entry: Option<EntryId>) -> Result<Bytes, Miss> {
         match self.lookup_counted(ledger, entry) {
-            Lookup::Here(body) => Ok(body),
+            Lookup::Cached(body) => Ok(body),
             Lookup::OnDisk(_) => Err(Miss::Disk),
             absent => Err(Miss::Code(absence(&absent))),
         }
@@ -156,7 +156,7 @@ pub(super) fn absence(lookup: &Lookup) -> Code {
     match lookup {
         Lookup::NoEntry => Code::NoEntry,
         Lookup::NoLedger => Code::NoLedger,
-        Lookup::Unknown | Lookup::Here(_) | Lookup::OnDisk(_) => Code::Io,
+        Lookup::Unknown | Lookup::Cached(_) | Lookup::OnDisk(_) => Code::Io,
     }
 }
 
@@ -164,17 +164,17 @@ pub(super) fn absence(lookup: &Lookup) -> Code {
 struct DiskView<'a> {
     shared: &'a Shared,
     /// The next entry is requested too.
-    reads_on: bool,
+    next_requested: bool,
     /// The span read last, which often holds the next entry too, and the entry before which no later log has newer
     /// copies.
     span: Option<(Arc<Span>, EntryId)>,
 }
 
 impl DiskView<'_> {
-    fn read(&mut self, ledger: LedgerId, place: &Place) -> Result<Bytes, Miss> {
+    fn read(&mut self, ledger: LedgerId, place: &EntryLocation) -> Result<Bytes, Miss> {
         let metrics = self.shared.engine.metrics();
         let begun = metrics.now();
-        let span = self.shared.engine.read(place, self.reads_on);
+        let span = self.shared.engine.read(place, self.next_requested);
         metrics.storage.read_log.ended(metrics.now() - begun, &span);
         let span = span.map_err(|error| {
             tracing::error!(%ledger, entry = %place.entry(), %error, "cannot read an entry");
@@ -202,7 +202,7 @@ impl View for DiskView<'_> {
         }
         let found = self.shared.engine.turn().lookup(ledger, entry);
         match found {
-            Lookup::Here(body) => Ok(body),
+            Lookup::Cached(body) => Ok(body),
             Lookup::OnDisk(place) => self.read(ledger, &place),
             absent => Err(Miss::Code(absence(&absent))),
         }
@@ -224,12 +224,12 @@ pub(super) fn answer_from_disk(
     bytes_max: usize,
     is_closed: impl Fn() -> bool,
 ) -> Vec<Answer> {
-    let mut view = DiskView { shared, reads_on: false, span: None };
+    let mut view = DiskView { shared, next_requested: false, span: None };
     let metrics = shared.engine.metrics();
     let (mut answers, mut bytes) = (Vec::new(), 0);
     while bytes < bytes_max && !is_closed() {
         let Some(Waiting { read, kind, since }) = reads.pop_front() else { break };
-        view.reads_on = reads_on(&read, reads.front().map(|waiting| &waiting.read));
+        view.next_requested = next_requested(&read, reads.front().map(|waiting| &waiting.read));
         if let Ok(answer) = read.answer(&mut view) {
             metrics.server.ended(kind, answer.is_ok(), metrics.now() - since);
             bytes += answer.body_bytes();
@@ -241,7 +241,7 @@ pub(super) fn answer_from_disk(
 }
 
 /// Whether `read`, or `read` and the `next` one, are for several entries in a row.
-fn reads_on(read: &ReadOp, next: Option<&ReadOp>) -> bool {
+fn next_requested(read: &ReadOp, next: Option<&ReadOp>) -> bool {
     match (read, next) {
         (
             ReadOp::V2One { ledger, entry: Some(entry) },

@@ -20,7 +20,7 @@ use super::read_queue::Waiting;
 use super::tally::Tally;
 use super::v3::{availability, response};
 use super::{Peer, Shared, v2};
-use crate::engine::{Add, ENTRY_OVERHEAD_BYTES, Refused, Turn};
+use crate::engine::{Add, ENTRY_OVERHEAD_BYTES, Turn, WriteRejected};
 use crate::metrics::RequestKind;
 
 /// Bytes of adds applied in one turn, so that no batch holds the engine's lock for long.
@@ -149,7 +149,7 @@ impl Batch {
         let mut effects = Effects::new(&self.shared, &self.peer, Tally::new(received, metrics.now()));
         let mut turn = self.shared.engine.turn();
         if adds && room.is_none() {
-            turn.refuse_adds();
+            turn.reject_adds();
         }
         for request in requests {
             effects.handle(&mut turn, request);
@@ -305,11 +305,11 @@ impl<'a> Effects<'a> {
     }
 }
 
-fn code(refused: Refused) -> Code {
+fn code(refused: WriteRejected) -> Code {
     match refused {
-        Refused::Fenced => Code::Fenced,
-        Refused::WrongMasterKey => Code::Unauthorized,
-        Refused::ReadOnly => Code::ReadOnly,
-        Refused::NoSpace => Code::Io,
+        WriteRejected::Fenced => Code::Fenced,
+        WriteRejected::WrongMasterKey => Code::Unauthorized,
+        WriteRejected::ReadOnly => Code::ReadOnly,
+        WriteRejected::NoSpace => Code::Io,
     }
 }

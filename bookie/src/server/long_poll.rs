@@ -14,7 +14,7 @@ use super::answer::ReadOp;
 use super::batch::{Batch, Fence, Request};
 use super::durable::Durable;
 use super::{Peer, Shared};
-use crate::engine::{Engine, LacWait, News, Turn};
+use crate::engine::{Engine, LacWait, LedgerEvent, Turn};
 
 /// Reads waiting on all connections: some megabytes of tasks.
 pub(super) const WAITING_MAX: usize = 16_384;
@@ -62,11 +62,11 @@ struct Place {
 }
 
 impl Place {
-    async fn news(&mut self) -> News {
+    async fn event(&mut self) -> LedgerEvent {
         // The sender is dropped only with the engine.
-        let news = (&mut self.wait.news).await.unwrap_or(News::Changed);
+        let event = (&mut self.wait.event).await.unwrap_or(LedgerEvent::Changed);
         self.woken = true;
-        news
+        event
     }
 }
 
@@ -116,8 +116,8 @@ async fn wait(shared: Arc<Shared>, peer: Arc<Peer>, waiting: WaitingPoll) {
     let WaitingPoll { mut place, timeout, mut read } = waiting;
     tokio::select! {
         biased;
-        news = place.news() => {
-            if news == News::LacMoved {
+        event = place.event() => {
+            if event == LedgerEvent::LacMoved {
                 read.lac_moved(shared.clock.unix_ms());
             }
         }

@@ -80,7 +80,7 @@ impl Store {
     /// The entry, `None` when it is truly not there.
     pub(crate) fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-            Lookup::Here(body) => Some(body),
+            Lookup::Cached(body) => Some(body),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             Lookup::NoEntry | Lookup::NoLedger => None,
             Lookup::Unknown => panic!("no log is damaged"),

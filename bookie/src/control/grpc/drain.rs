@@ -1,4 +1,4 @@
-//! Draining: writes everything accepted so far into entry logs, and reports the progress.
+//! Implements the `Drain` call, which flushes all accepted entries to entry logs and streams its progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tonic::Status;
 use crate::control::Control;
 use crate::control_api::DrainProgress;
 
-/// Between two reports.
-const REPORT: Duration = Duration::from_secs(1);
+/// Interval between progress reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The reports. Dropping them does not stop the flush.
+/// Starts the flush and returns a stream of progress reports. Dropping the stream does not stop the flush.
 pub(super) fn start(control: Arc<Control>) -> BoxStream<'static, Result<DrainProgress, Status>> {
     let (send, reports) = mpsc::channel(1);
     tokio::spawn(run(control, send));
@@ -35,19 +35,22 @@ async fn run(control: Arc<Control>, reports: mpsc::Sender<Result<DrainProgress, 
         }
         let flushed = tokio::select! {
             flushed = &mut flush => flushed,
-            () = control.clock.sleep(REPORT) => continue,
+            () = control.clock.sleep(REPORT_INTERVAL) => continue,
         };
         let last = match flushed {
             Ok(Ok(true)) => report(&control, true).await,
             Ok(Ok(false)) => Err(Status::resource_exhausted(
-                "the disks are full, so the journal still holds what was accepted last; free space, then drain again",
+                "the disks are full, so the most recent entries are still only in the journal; free some \
+                 space and drain again",
             )),
             Ok(Err(error)) => Err(Status::internal(format!(
-                "the bookie failed and ends: {error}; nothing is lost, start it again"
+                "the bookie has failed and is shutting down: {error}; no data is lost, restart the bookie"
             ))),
-            Err(_) => Err(Status::unavailable("the bookie is ending; drain again once it runs")),
+            Err(_) => {
+                Err(Status::unavailable("the bookie is shutting down; drain again after it has restarted"))
+            }
         };
-        // The client may be gone.
+        // The send fails if the client has disconnected.
         let _ = reports.send(last).await;
         return;
     }
@@ -55,8 +58,9 @@ async fn run(control: Arc<Control>, reports: mpsc::Sender<Result<DrainProgress, 
 
 async fn report(control: &Control, done: bool) -> Result<DrainProgress, Status> {
     let engine = control.engine.clone();
-    let held = tokio::task::spawn_blocking(move || engine.not_in_logs()).await;
-    let (write_cache_bytes, write_cache_entries, journal_bytes) =
-        held.map_err(|_| Status::unavailable("the bookie is ending; drain again once it runs"))?;
+    let held = tokio::task::spawn_blocking(move || engine.unflushed()).await;
+    let (write_cache_bytes, write_cache_entries, journal_bytes) = held.map_err(|_| {
+        Status::unavailable("the bookie is shutting down; drain again after it has restarted")
+    })?;
     Ok(DrainProgress { done, write_cache_bytes, write_cache_entries, journal_bytes })
 }

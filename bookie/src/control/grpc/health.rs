@@ -1,5 +1,6 @@
-//! `grpc.health.v1`: SERVING exactly while the bookie is announced and works, also when it is read-only; under the name
-//! [`WRITES`] only while it takes ordinary adds.
+//! Implements `grpc.health.v1`. The status is SERVING while the bookie is registered and has not failed, even
+//! if it is read-only. The service name [`WRITES`] is SERVING only while the bookie also accepts ordinary
+//! adds.
 
 use std::sync::Arc;
 
@@ -12,21 +13,21 @@ use super::service::Service;
 use crate::control::Control;
 use crate::control_api::bookie_control_server::BookieControlServer;
 
-/// The name under which the service tells whether entries can be stored.
+/// The health-check service name whose status reports whether the bookie accepts writes.
 const WRITES: &str = "writes";
 
-/// The service, and the future that keeps it up to date, which never ends.
+/// Returns the health service and a future that keeps its status up to date. The future never completes.
 pub(super) async fn service(
     control: Arc<Control>,
 ) -> (HealthServer<impl Health>, impl Future<Output = ()> + Send) {
     let reporter = HealthReporter::new();
     let service = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));
-    // Before the port is served.
-    tell(&reporter, (false, false)).await;
+    // Start as NOT_SERVING, before the port accepts any request.
+    set_status(&reporter, (false, false)).await;
     (service, follow(control, reporter))
 }
 
-async fn tell(reporter: &HealthReporter, (ready, writable): (bool, bool)) {
+async fn set_status(reporter: &HealthReporter, (ready, writable): (bool, bool)) {
     for (name, serves) in [("", ready), (BookieControlServer::<Service>::NAME, ready), (WRITES, writable)] {
         let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
         reporter.set_service_status(name, status).await;
@@ -37,17 +38,18 @@ async fn follow(control: Arc<Control>, reporter: HealthReporter) {
     let mut phase = control.phase.subscribe();
     let mut failure = control.engine.failure();
     let mut mode = control.engine.mode();
-    let mut told = (false, false);
+    let mut reported = (false, false);
     loop {
         phase.mark_unchanged();
         failure.mark_unchanged();
         let read_only = mode.borrow_and_update().is_read_only();
         let now = (control.is_ready(), control.is_ready() && !read_only);
-        if now != told {
-            tell(&reporter, now).await;
-            told = now;
+        if now != reported {
+            set_status(&reporter, now).await;
+            reported = now;
         }
-        // None of them ends: `control` holds the first sender, and the engine the others.
+        // None of these channels can close, because `control` owns the phase sender and the engine owns the
+        // other two senders.
         tokio::select! {
             _ = phase.changed() => {}
             _ = failure.changed() => {}

@@ -1,4 +1,4 @@
-//! The methods of the control service.
+//! Implements the methods of the gRPC control service.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use futures::stream::BoxStream;
 use magnetar_proto_base::ids::LedgerId;
 use tonic::{Request, Response, Status};
 
-use super::{answer, drain, space};
+use super::{convert, drain, space};
 use crate::control::{Control, Phase};
 use crate::control_api::bookie_control_server::BookieControl;
 use crate::control_api::{
@@ -19,21 +19,21 @@ use crate::engine::Engine;
 use crate::metrics::ServerStatus;
 use crate::server::Durable;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 pub(super) struct Service {
     pub(super) control: Arc<Control>,
 }
 
 impl Service {
-    /// Calls the engine on a thread that may block.
-    async fn ask<T: Send + 'static>(
+    /// Runs `query` against the engine on a blocking thread and returns its result.
+    async fn with_engine<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&Engine<Durable>) -> T + Send + 'static,
+        query: impl FnOnce(&Engine<Durable>) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let engine = self.control.engine.clone();
-        let asked = tokio::task::spawn_blocking(move || question(&engine)).await;
-        asked.map_err(|_| Status::unavailable("the bookie is ending; ask again once it runs"))
+        let result = tokio::task::spawn_blocking(move || query(&engine)).await;
+        result.map_err(|_| Status::unavailable("the bookie is shutting down; retry after it has restarted"))
     }
 
     fn state(&self) -> State {
@@ -51,19 +51,19 @@ impl Service {
 
 #[tonic::async_trait]
 impl BookieControl for Service {
-    async fn get_info(&self, _: Request<GetInfoRequest>) -> Answer<GetInfoResponse> {
+    async fn get_info(&self, _: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         let status = self.control.status();
-        let gauges = self.ask(move |engine| engine.gauges(status)).await?;
-        let about = &self.control.about;
+        let gauges = self.with_engine(move |engine| engine.gauges(status)).await?;
+        let info = &self.control.info;
         Ok(Response::new(GetInfoResponse {
-            bookie_id: about.bookie.to_string(),
-            instance: about.instance.to_string(),
+            bookie_id: info.bookie.to_string(),
+            instance: info.instance.to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
-            address: about.address.clone(),
+            address: info.address.clone(),
             state: self.state().into(),
-            read_only_reasons: answer::reasons(self.control.mode()),
-            journal_dir: answer::path(&about.journal_dir),
-            ledger_dirs: gauges.dirs.into_iter().map(answer::dir).collect(),
+            read_only_reasons: convert::reasons(self.control.mode()),
+            journal_dir: convert::path(&info.journal_dir),
+            ledger_dirs: gauges.dirs.into_iter().map(convert::dir).collect(),
             ledgers: gauges.ledgers,
             entries: gauges.entries,
             write_cache_bytes: gauges.write_cache_bytes,
@@ -74,65 +74,66 @@ impl BookieControl for Service {
         }))
     }
 
-    async fn list_ledgers(&self, request: Request<ListLedgersRequest>) -> Answer<ListLedgersResponse> {
+    async fn list_ledgers(&self, request: Request<ListLedgersRequest>) -> RpcResult<ListLedgersResponse> {
         let request = request.into_inner();
-        let (from, max) = answer::page(request.page_size, &request.page_token)?;
-        let page = self.ask(move |engine| engine.ledger_page(from, max)).await?;
+        let (from, max) = convert::page(request.page_size, &request.page_token)?;
+        let page = self.with_engine(move |engine| engine.ledger_page(from, max)).await?;
         Ok(Response::new(ListLedgersResponse {
-            ledgers: page.items.into_iter().map(answer::ledger).collect(),
-            next_page_token: answer::token(page.next),
+            ledgers: page.items.into_iter().map(convert::ledger).collect(),
+            next_page_token: convert::token(page.next),
         }))
     }
 
-    async fn get_ledger(&self, request: Request<GetLedgerRequest>) -> Answer<GetLedgerResponse> {
+    async fn get_ledger(&self, request: Request<GetLedgerRequest>) -> RpcResult<GetLedgerResponse> {
         let ledger = LedgerId(request.into_inner().ledger_id);
-        let facts = self.ask(move |engine| engine.ledger_facts(ledger)).await?.ok_or_else(|| {
-            let place = "its metadata names the bookies that hold it";
-            Status::not_found(format!("ledger {ledger} is not known to this bookie; {place}"))
-        })?;
-        Ok(Response::new(GetLedgerResponse { ledger: Some(answer::ledger(facts)) }))
+        let facts =
+            self.with_engine(move |engine| engine.ledger_summary(ledger)).await?.ok_or_else(|| {
+                let hint = "the ledger's metadata lists the bookies that store it";
+                Status::not_found(format!("ledger {ledger} is not known to this bookie; {hint}"))
+            })?;
+        Ok(Response::new(GetLedgerResponse { ledger: Some(convert::ledger(facts)) }))
     }
 
-    async fn list_logs(&self, request: Request<ListLogsRequest>) -> Answer<ListLogsResponse> {
+    async fn list_logs(&self, request: Request<ListLogsRequest>) -> RpcResult<ListLogsResponse> {
         let request = request.into_inner();
-        let (from, max) = answer::page(request.page_size, &request.page_token)?;
-        let page = self.ask(move |engine| engine.log_page(from, max)).await?;
+        let (from, max) = convert::page(request.page_size, &request.page_token)?;
+        let page = self.with_engine(move |engine| engine.log_page(from, max)).await?;
         Ok(Response::new(ListLogsResponse {
-            logs: page.items.into_iter().map(answer::log).collect(),
-            next_page_token: answer::token(page.next),
+            logs: page.items.into_iter().map(convert::log).collect(),
+            next_page_token: convert::token(page.next),
         }))
     }
 
-    async fn trigger_gc(&self, _: Request<TriggerGcRequest>) -> Answer<TriggerGcResponse> {
-        self.control.gc.ask();
+    async fn trigger_gc(&self, _: Request<TriggerGcRequest>) -> RpcResult<TriggerGcResponse> {
+        self.control.gc.trigger();
         Ok(Response::new(TriggerGcResponse {}))
     }
 
-    async fn explain(&self, request: Request<ExplainRequest>) -> Answer<ExplainResponse> {
+    async fn explain(&self, request: Request<ExplainRequest>) -> RpcResult<ExplainResponse> {
         let ledgers_max = space::ledgers_max(request.into_inner().ledgers_max)?;
-        let report = self.ask(Engine::explain).await?.map_err(|error| {
-            Status::unavailable(format!("cannot look at the data directories: {error}; see to the disks"))
+        let report = self.with_engine(Engine::explain).await?.map_err(|error| {
+            Status::unavailable(format!("cannot read the data directories: {error}; check the disks"))
         })?;
         Ok(Response::new(space::explain(&report, ledgers_max)))
     }
 
-    async fn list_damaged(&self, request: Request<ListDamagedRequest>) -> Answer<ListDamagedResponse> {
+    async fn list_damaged(&self, request: Request<ListDamagedRequest>) -> RpcResult<ListDamagedResponse> {
         let request = request.into_inner();
-        let (from, max) = answer::page(request.page_size, &request.page_token)?;
-        let page = self.ask(move |engine| space::damaged(&engine.findings, from, max)).await?;
+        let (from, max) = convert::page(request.page_size, &request.page_token)?;
+        let page = self.with_engine(move |engine| space::damaged(&engine.findings, from, max)).await?;
         Ok(Response::new(page))
     }
 
-    async fn set_read_only(&self, request: Request<SetReadOnlyRequest>) -> Answer<SetReadOnlyResponse> {
-        let wish = request.into_inner().read_only;
-        let mode = self.control.set_read_only(wish).await.map_err(Status::internal)?;
-        let reasons = answer::reasons(mode);
+    async fn set_read_only(&self, request: Request<SetReadOnlyRequest>) -> RpcResult<SetReadOnlyResponse> {
+        let read_only = request.into_inner().read_only;
+        let mode = self.control.set_read_only(read_only).await.map_err(Status::internal)?;
+        let reasons = convert::reasons(mode);
         Ok(Response::new(SetReadOnlyResponse { read_only: mode.is_read_only(), reasons }))
     }
 
     type DrainStream = BoxStream<'static, Result<DrainProgress, Status>>;
 
-    async fn drain(&self, _: Request<DrainRequest>) -> Answer<Self::DrainStream> {
+    async fn drain(&self, _: Request<DrainRequest>) -> RpcResult<Self::DrainStream> {
         self.control.set_read_only(true).await.map_err(Status::internal)?;
         Ok(Response::new(drain::start(self.control.clone())))
     }

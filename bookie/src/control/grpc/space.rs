@@ -1,22 +1,22 @@
-//! The answers about space and about damaged entries.
+//! Builds the control service's responses about disk usage and damaged entries.
 
 use tonic::Status;
 
-use super::answer;
+use super::convert;
 use crate::control_api::{DamagedEntry, ExplainResponse, LedgerSpace, ListDamagedResponse};
 use crate::engine::{Findings, SpaceReport};
 
-const LEDGERS: u32 = 100;
+const LEDGERS_DEFAULT: u32 = 100;
 const LEDGERS_MAX: u32 = 10_000;
 
-/// How many ledgers a report names.
-pub(super) fn ledgers_max(asked: u32) -> Result<usize, Status> {
-    match asked {
-        0 => Ok(LEDGERS as usize),
-        1..=LEDGERS_MAX => Ok(asked as usize),
+/// Validates the requested number of ledgers for a disk usage report. 0 selects the default.
+pub(super) fn ledgers_max(requested: u32) -> Result<usize, Status> {
+    match requested {
+        0 => Ok(LEDGERS_DEFAULT as usize),
+        1..=LEDGERS_MAX => Ok(requested as usize),
         _ => {
             let message =
-                format!("ledgers_max is {asked}; ask for at most {LEDGERS_MAX}, or use ListLedgers");
+                format!("ledgers_max is {requested}; request at most {LEDGERS_MAX}, or use ListLedgers");
             Err(Status::invalid_argument(message))
         }
     }
@@ -46,7 +46,7 @@ pub(super) fn explain(report: &SpaceReport, ledgers_max: usize) -> ExplainRespon
     }
 }
 
-/// A page of the damaged entries; the token is the number of those before it.
+/// Returns one page of damaged entries. The page token is the number of entries on the earlier pages.
 pub(super) fn damaged(findings: &Findings, from: u64, max: usize) -> ListDamagedResponse {
     let (counts, all) = (findings.counts(), findings.damaged());
     let from = usize::try_from(from).unwrap_or(usize::MAX).min(all.len());
@@ -58,7 +58,7 @@ pub(super) fn damaged(findings: &Findings, from: u64, max: usize) -> ListDamaged
     });
     ListDamagedResponse {
         entries: entries.collect(),
-        next_page_token: answer::token((to < all.len()).then_some(to as u64)),
+        next_page_token: convert::token((to < all.len()).then_some(to as u64)),
         damaged_entries: counts.damaged_entries,
         scrubbed_entries: counts.scrubbed_entries,
         scrubbed_bytes: counts.scrubbed_bytes,

@@ -1,4 +1,4 @@
-//! `/api/v1/bookie/...`: the state of this bookie.
+//! Implements the HTTP paths under `/api/v1/bookie`, which report and change the state of this bookie.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) fn routes() -> Routes {
         .route("/state/readonly", get(read_only).put(set_read_only))
 }
 
-/// For liveness probes: answered as long as the process works.
+/// Returns the bookie's state. Suitable for liveness probes, because it responds as long as the process runs.
 async fn state(State(control): State<Arc<Control>>) -> Json<Value> {
     Json(json!({
         "running": control.phase() != Phase::Starting && !control.has_failed(),
@@ -32,13 +32,14 @@ async fn state(State(control): State<Arc<Control>>) -> Json<Value> {
     }))
 }
 
-/// Whether an entry can be stored. Upstream stores some of its own.
+/// Reports whether the bookie can store entries. Unlike BookKeeper's sanity check, this writes no test
+/// entries.
 async fn sanity(State(control): State<Arc<Control>>) -> Json<Value> {
     let passed = control.why_not_storing().await.is_none();
     Json(json!({ "passed": passed, "readOnly": control.mode().is_read_only() }))
 }
 
-/// For readiness probes: whether entries can be read, also while none can be stored.
+/// Reports whether the bookie can serve reads, even if it is read-only. Intended for readiness probes.
 async fn is_ready(State(control): State<Arc<Control>>) -> (StatusCode, &'static str) {
     match control.is_ready() {
         true => (StatusCode::OK, "OK"),
@@ -50,28 +51,32 @@ async fn read_only(State(control): State<Arc<Control>>) -> Json<Value> {
     Json(json!({ "readOnly": control.mode().is_read_only() }))
 }
 
-/// Holds over restarts. The answer is the state afterwards: another reason may keep the bookie read-only.
+/// Sets or clears the operator's read-only flag, which persists across restarts. Responds with the resulting
+/// state, which may still be read-only for another reason.
 async fn set_read_only(State(control): State<Arc<Control>>, body: String) -> Response {
-    let wish = serde_json::from_str::<Value>(&body).ok().and_then(|body| body.get("readOnly")?.as_bool());
-    let Some(wish) = wish else {
-        let advice = "send {\"readOnly\":true} or {\"readOnly\":false}\n";
+    let requested =
+        serde_json::from_str::<Value>(&body).ok().and_then(|body| body.get("readOnly")?.as_bool());
+    let Some(requested) = requested else {
+        let advice = "the request body must be {\"readOnly\":true} or {\"readOnly\":false}\n";
         return (StatusCode::BAD_REQUEST, advice).into_response();
     };
-    match control.set_read_only(wish).await {
+    match control.set_read_only(requested).await {
         Ok(mode) => Json(json!({ "readOnly": mode.is_read_only() })).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }
 
-/// Upstream's answer, which has the truth value as a string.
+/// Reports whether a requested garbage collection is pending. The boolean is sent as a string, as in
+/// BookKeeper.
 async fn gc(State(control): State<Arc<Control>>) -> Json<Value> {
     Json(json!({ "is_in_force_gc": control.gc.is_pending().to_string() }))
 }
 
-/// The body is ignored. Upstream chooses kinds of compaction by it.
+/// Triggers garbage collection. The request body, with which BookKeeper selects the type of compaction, is
+/// ignored.
 async fn trigger_gc(State(control): State<Arc<Control>>) -> Json<Value> {
-    control.gc.ask();
-    Json(json!(format!("Triggered GC on BookieServer: {}", control.about.bookie)))
+    control.gc.trigger();
+    Json(json!(format!("Triggered GC on BookieServer: {}", control.info.bookie)))
 }
 
 async fn info(State(control): State<Arc<Control>>) -> Response {
@@ -83,6 +88,6 @@ async fn info(State(control): State<Arc<Control>>) -> Response {
             let (free, total) = known.fold((0, 0), |sum, space| (sum.0 + space.0, sum.1 + space.1));
             Json(json!({ "freeSpace": free, "totalSpace": total })).into_response()
         }
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the bookie is ending").into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the bookie is shutting down").into_response(),
     }
 }

@@ -1,4 +1,4 @@
-//! `/metrics`, for Prometheus.
+//! Serves `/metrics` in the Prometheus text format.
 
 use std::sync::Arc;
 
@@ -20,9 +20,9 @@ async fn scrape(State(control): State<Arc<Control>>) -> Response {
     match control.gauges().await {
         Some(gauges) => {
             let mut text = control.engine.metrics().render(&gauges);
-            text.extend(control.more_metrics.get().map(|more| more()));
+            text.extend(control.extra_metrics.get().map(|more| more()));
             ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
         }
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the bookie is ending\n").into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the bookie is shutting down\n").into_response(),
     }
 }

@@ -1,5 +1,5 @@
-//! The HTTP port: `/metrics` for Prometheus, and the paths of BookKeeper's admin API that probes and tools call on a
-//! single bookie, with upstream's JSON.
+//! Serves the HTTP port: `/metrics` for Prometheus, and the paths of BookKeeper's admin API that probes and
+//! tools call on a single bookie. Responses use the same JSON as BookKeeper.
 
 mod bookie;
 mod metrics;
@@ -19,19 +19,20 @@ use tokio::task::JoinSet;
 
 use super::{Control, Guard, Port, guard};
 
-/// The longest body: each sets a single switch.
+/// Maximum size of a request body. A body only ever sets a single flag.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
-/// A request without an answer by then fails: the disks hang, or the machine is overloaded.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Timeout for an HTTP request. A request takes this long only if the disks hang or the machine is
+/// overloaded.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Routes = Router<Arc<Control>>;
 
-/// Starts the HTTP port.
+/// The entry point for starting the HTTP control port.
 pub(crate) struct HttpPort;
 
 impl HttpPort {
-    /// Serves `listener` until it is closed.
+    /// Serves HTTP on `listener` until the returned port is closed.
     pub(crate) fn start(control: Arc<Control>, listener: Box<dyn Listener>, guard: Arc<Guard>) -> Port {
         let clock = control.clock.clone();
         Port::start(listener, clock, guard.clone(), |mut acceptor, stopped| async move {
@@ -62,11 +63,12 @@ fn router(control: Arc<Control>) -> Router {
             (StatusCode::NOT_FOUND, "no such path; see /metrics and /api/v1/bookie/state\n")
         })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(from_fn_with_state(control.clone(), in_time))
+        .layer(from_fn_with_state(control.clone(), enforce_timeout))
         .with_state(control)
 }
 
-/// Tells whether an entry can be stored now, and if not, why. Upstream always says yes.
+/// Responds with 200 if the bookie can store entries, and with 503 and the reason otherwise. BookKeeper
+/// always responds with 200 on this path.
 async fn heartbeat(State(control): State<Arc<Control>>) -> (StatusCode, String) {
     match control.why_not_storing().await {
         None => (StatusCode::OK, "OK\n".into()),
@@ -74,11 +76,11 @@ async fn heartbeat(State(control): State<Arc<Control>>) -> (StatusCode, String) 
     }
 }
 
-async fn in_time(State(control): State<Arc<Control>>, request: Request, next: Next) -> Response {
+async fn enforce_timeout(State(control): State<Arc<Control>>, request: Request, next: Next) -> Response {
     tokio::select! {
         response = next.run(request) => response,
-        () = control.clock.sleep(ANSWER_MAX) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "no answer in time; look at the bookie's log and disks\n").into_response()
+        () = control.clock.sleep(REQUEST_TIMEOUT) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the request timed out; check the bookie's log and disks\n").into_response()
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Compaction: removes logs without live entries, rewrites those with few, and merges small ones. It runs when ledgers
-//! were forgotten, and every few seconds. It must never drop an entry that it could not read: a log with such an entry
-//! stays as it is.
+//! Compacts entry logs: removes logs without live entries, rewrites logs with few live entries, and merges
+//! small logs. Compaction runs periodically and whenever garbage collection has removed ledgers. It must
+//! never drop an entry that it could not read, so a log with an unreadable entry is left unchanged.
 
 mod choice;
 mod rewrite;
@@ -19,57 +19,61 @@ use tokio::sync::Notify;
 use self::choice::{small, sparse};
 use self::rewrite::{CompactError, Compaction, LogSpace};
 use crate::engine::Engine;
-use crate::engine::background::{RateLimit, Stop, blocking};
+use crate::engine::background::{RateLimit, StopSignal, blocking};
 use crate::error::FatalError;
 
-/// Between two looks: entries that were written twice are dead space that no deletion tells of.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Interval between periodic compaction passes. They are needed because overwritten entries create dead space
+/// without any ledger being deleted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// After each pass: ledgers deleted one by one must not lead to a checkpoint each.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Minimum delay after each pass, so that ledgers deleted one at a time do not each cause a checkpoint.
+const PASS_DELAY: Duration = Duration::from_secs(1);
 
-/// Free space that a rewrite does not use, or a quarter of the free space where that is less.
-const ROOM_LEFT: u64 = 16 << 20;
+/// Free space that a rewrite must leave unused. If a quarter of the free space is less than this, that amount
+/// is left instead.
+const FREE_BYTES_MARGIN: u64 = 16 << 20;
 
-/// While there is little space, logs with a smaller share of live bytes are rewritten, whatever the settings say.
+/// Minimum compaction threshold while disk space is low. Logs with a smaller share of live bytes are then
+/// rewritten even if the configured threshold is lower.
 const LOW_SPACE_LIVE_RATIO: f64 = 0.95;
 
-/// A log is small below this part of the write cache: an eighth of the logs that a busy bookie writes, which are half of
-/// the cache.
-pub(crate) const SMALL_PART: u64 = 16;
+/// An entry log counts as small if it is smaller than the write cache divided by this number. That is an
+/// eighth of the size of a busy bookie's logs, which are half the size of the cache.
+pub(crate) const SMALL_LOG_DIVISOR: u64 = 16;
 
-/// Copied between two looks at the clock.
+/// Maximum number of bytes copied between two checks of the rate limit.
 const STEP_BYTES: u64 = crate::entry_log::CHUNK_BYTES as u64;
 
-/// When and how fast logs are rewritten.
+/// The thresholds and the rate limit of compaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    /// A log with a smaller share of live bytes is rewritten.
+    /// An entry log is rewritten when its share of live bytes is below this ratio.
     pub(crate) live_ratio: f64,
-    /// Copied at most; 0: nothing is ever rewritten.
+    /// Maximum number of bytes copied per second. 0 disables rewriting.
     pub(crate) bytes_per_second: u64,
-    /// Logs below this size are merged, whatever lives in them.
+    /// Entry logs below this size are merged, even if all their entries are live.
     pub(crate) small_bytes: u64,
 }
 
-/// See the module.
+/// The background task that removes, rewrites and merges entry logs to reclaim space.
 pub(crate) struct Compactor<T> {
     pub(crate) engine: Arc<Engine<T>>,
     pub(crate) clock: SharedClock,
     pub(crate) settings: Settings,
-    /// Notified when ledgers were forgotten.
+    /// Notified when garbage collection has removed ledgers.
     pub(crate) freed: Arc<Notify>,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
 }
 
 impl<T: Send + 'static> Compactor<T> {
-    /// Gives space back until stopped; ends after the step under way, and touches no file afterwards.
+    /// Runs compaction passes until stopped. A stop takes effect after the current step, and no file is
+    /// accessed afterwards.
     pub(crate) async fn run(self) {
         let mut unreadable = HashSet::new();
         while !self.stop.requested() {
             tokio::select! {
                 () = self.freed.notified() => {}
-                () = self.clock.sleep(LOOK_EVERY) => {}
+                () = self.clock.sleep(CHECK_INTERVAL) => {}
                 () = self.stop.wait() => return,
             }
             if let Err(error) = self.pass(&mut unreadable).await {
@@ -77,33 +81,38 @@ impl<T: Send + 'static> Compactor<T> {
                 return;
             }
             tokio::select! {
-                () = self.clock.sleep(PAUSE) => {}
+                () = self.clock.sleep(PASS_DELAY) => {}
                 () = self.stop.wait() => return,
             }
         }
     }
 
-    /// Removes and rewrites logs until nothing is worth it. `unreadable` are logs left alone.
+    /// Removes and rewrites entry logs until no log is worth compacting. Logs in `unreadable` are skipped,
+    /// and newly found unreadable logs are added to it.
     async fn pass(&self, unreadable: &mut HashSet<u64>) -> Result<(), FatalError> {
         let counts = &self.engine.metrics().gc;
-        self.let_flush_end().await;
+        self.wait_for_flush().await;
         let is_low = self.engine.mode().borrow().is_low_on_space();
         let dropped = blocking(&self.engine, |engine| engine.drop_dead_logs()).await??;
         counts.reclaimed_deletion_bytes.add(dropped);
         if is_low {
-            // Read-only, the cache does not fill up and flush by itself: the journal could not free its segments.
+            // A read-only bookie's write cache never fills up, so flush explicitly to let the journal free
+            // its segments.
             blocking(&self.engine, |engine| engine.flush_now()).await??;
         }
         let live_ratio = self.settings.live_ratio.max(if is_low { LOW_SPACE_LIVE_RATIO } else { 0.0 });
         while self.settings.bytes_per_second > 0 && !self.stop.requested() {
-            let room = blocking(&self.engine, |engine| engine.compaction_room()).await?;
-            let room = room.unwrap_or(0);
-            let room = room - ROOM_LEFT.min(room / 4);
+            let free_bytes = blocking(&self.engine, |engine| engine.compaction_free_bytes()).await?;
+            let free_bytes = free_bytes.unwrap_or(0);
+            let free_bytes = free_bytes - FREE_BYTES_MARGIN.min(free_bytes / 4);
             let mut spaces = self.engine.log_spaces();
             spaces.retain(|space| !unreadable.contains(&space.log));
-            let victims = sparse(spaces.clone(), live_ratio, room);
-            let victims =
-                if victims.is_empty() { small(spaces, self.settings.small_bytes, room) } else { victims };
+            let victims = sparse(spaces.clone(), live_ratio, free_bytes);
+            let victims = if victims.is_empty() {
+                small(spaces, self.settings.small_bytes, free_bytes)
+            } else {
+                victims
+            };
             if victims.is_empty() {
                 return Ok(());
             }
@@ -113,18 +122,19 @@ impl<T: Send + 'static> Compactor<T> {
             match rewritten {
                 Ok(None) => return Ok(()),
                 Ok(Some(freed)) => {
-                    tracing::info!(?victims, freed, "rewrote entry logs");
+                    tracing::info!(?victims, freed, "compacted entry logs");
                     counts.minor_compactions.add(1);
                     counts.reclaimed_compaction_bytes.add(freed);
                 }
                 Err(CompactError::Fatal(error)) => return Err(error),
                 Err(error) => match error.unreadable_log() {
                     Some(log) => {
-                        tracing::error!(log, %error, "an entry log cannot be rewritten");
+                        tracing::error!(log, %error, "could not compact an entry log because part of it is unreadable; skipping \
+                             that log until the bookie restarts");
                         unreadable.insert(log);
                     }
                     None => {
-                        tracing::warn!(%error, "cannot rewrite entry logs now");
+                        tracing::warn!(%error, "could not compact entry logs; retrying in the next pass");
                         return Ok(());
                     }
                 },
@@ -133,8 +143,9 @@ impl<T: Send + 'static> Compactor<T> {
         Ok(())
     }
 
-    /// Before a step that excludes flushes, and so would make the running one write its rest in a burst.
-    async fn let_flush_end(&self) {
+    /// Waits for the running flush to finish, unless space is low or the task is stopping. Call this before
+    /// taking the flush lock, which would force the flush to write its remaining data in one burst.
+    async fn wait_for_flush(&self) {
         let mut mode = self.engine.mode();
         tokio::select! {
             () = self.engine.flush.ended() => {}
@@ -143,25 +154,26 @@ impl<T: Send + 'static> Compactor<T> {
         }
     }
 
-    /// Rewrites these logs as one, no faster than allowed; returns the bytes freed, or `None` when stopped on the way.
+    /// Rewrites the `victims` logs into one log, within the rate limit. Returns the number of bytes freed, or
+    /// `None` if the task was stopped first.
     async fn rewrite(&self, victims: &[u64]) -> Result<Option<u64>, CompactError> {
         let logs = victims.to_vec();
-        self.let_flush_end().await;
-        let mut under_way = blocking(&self.engine, move |engine| engine.begin_compaction(&logs)).await??;
+        self.wait_for_flush().await;
+        let mut job = blocking(&self.engine, move |engine| engine.begin_compaction(&logs)).await??;
         let mut pace = RateLimit::new(self.clock.clone(), self.settings.bytes_per_second);
         let step = pace.step(STEP_BYTES);
         loop {
-            let copy = move |engine: &Engine<T>| copy_some(engine, under_way, step);
+            let copy = move |engine: &Engine<T>| copy_some(engine, job, step);
             let (rest, copied) = blocking(&self.engine, copy).await??;
-            under_way = rest;
+            job = rest;
             if copied == 0 {
-                self.let_flush_end().await;
-                let finish = |engine: &Engine<T>| engine.finish_compaction(under_way);
+                self.wait_for_flush().await;
+                let finish = |engine: &Engine<T>| engine.finish_compaction(job);
                 return Ok(Some(blocking(&self.engine, finish).await??));
             }
-            tokio::join!(pace.took(copied, &self.stop), self.clock.sleep(self.engine.journal_pause()));
+            tokio::join!(pace.throttle(copied, &self.stop), self.clock.sleep(self.engine.journal_pause()));
             if self.stop.requested() {
-                blocking(&self.engine, |engine| engine.abandon_compaction(under_way)).await?;
+                blocking(&self.engine, |engine| engine.abandon_compaction(job)).await?;
                 return Ok(None);
             }
         }
@@ -170,13 +182,13 @@ impl<T: Send + 'static> Compactor<T> {
 
 fn copy_some<T: Send + 'static>(
     engine: &Engine<T>,
-    mut under_way: Compaction,
+    mut job: Compaction,
     bytes: usize,
 ) -> Result<(Compaction, u64), CompactError> {
-    match engine.copy_some(&mut under_way, bytes) {
-        Ok(copied) => Ok((under_way, copied)),
+    match engine.copy_some(&mut job, bytes) {
+        Ok(copied) => Ok((job, copied)),
         Err(error) => {
-            engine.abandon_compaction(under_way);
+            engine.abandon_compaction(job);
             Err(error)
         }
     }

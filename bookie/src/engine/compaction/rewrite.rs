@@ -1,6 +1,7 @@
-//! The engine's part: copies the live entries of some logs into a new one, switches the index to it, and removes the
-//! old ones once a checkpoint names the new log and not them. Until that checkpoint is durable nothing depends on the
-//! copy: a crash leaves a file that no checkpoint names, or two good copies.
+//! Implements the engine's side of compaction. It copies the live entries of some entry logs into a new log,
+//! points the index at the new log, and removes the old logs once a checkpoint lists the new log in their
+//! place. Nothing depends on the new log until that checkpoint is durable, so a crash leaves either an
+//! unlisted file or two valid copies.
 
 use std::io;
 use std::sync::Arc;
@@ -15,34 +16,36 @@ use crate::entry_log::format::{self, ENTRY_HEADER_BYTES, RUN_BYTES, SLOT_BYTES};
 use crate::entry_log::{self, Log, Run, Unreadable, Writer};
 use crate::error::FatalError;
 
-/// What a log holds, without headers and footers, which every log has.
+/// The live and dead bytes of an entry log, excluding its fixed-size header and footer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogSpace {
     pub(crate) log: u64,
-    /// Logs begun since.
+    /// The age of the log, measured as the number of log ids allocated since it was created.
     pub(crate) age: u64,
-    /// Bytes of live entries, their slots and rows of the index.
+    /// Bytes used by live entries, including their slots and index rows.
     pub(crate) live: u64,
-    /// Bytes that a rewrite would give back.
+    /// Bytes that rewriting the log would reclaim.
     pub(crate) dead: u64,
 }
 
-/// A rewrite under way. Dropping it leaves a temporary file, which the next start removes.
+/// A rewrite of entry logs that is in progress. Dropping it leaves a temporary file, which the next start
+/// removes.
 pub(crate) struct Compaction {
     log: u64,
     dir: usize,
     victims: Vec<Arc<Log>>,
-    /// Live parts of the victims in (ledger, entry) order.
+    /// The live entry ranges of the logs being rewritten, sorted by ledger id and entry id.
     live: LiveParts,
     writer: Writer,
 }
 
-/// Why logs are not rewritten. They stay as they are.
+/// The reason why a rewrite failed. The original entry logs are left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CompactError {
-    #[error("entry {entry} of ledger {ledger} in entry log {log:016x} cannot be read ({reason}): the log is kept as it is", entry = .entry.0, ledger = .ledger.0)]
+    #[error("entry {entry} of ledger {ledger} in entry log {log:016x} cannot be read ({reason}); the log is \
+         left unchanged", entry = .entry.0, ledger = .ledger.0)]
     Entry { log: u64, ledger: LedgerId, entry: EntryId, reason: Unreadable },
-    #[error("the index of entry log {log:016x} cannot be read ({reason}): the log is kept as it is")]
+    #[error("the index of entry log {log:016x} cannot be read ({reason}); the log is left unchanged")]
     Index { log: u64, reason: entry_log::OpenError },
     #[error("cannot write the new entry log: {0}")]
     Write(#[from] io::Error),
@@ -51,7 +54,8 @@ pub(crate) enum CompactError {
 }
 
 impl CompactError {
-    /// The log that must be left alone, when it is one log's fault.
+    /// Returns the id of the unreadable entry log that caused this error, if any. Compaction must skip that
+    /// log.
     pub(crate) fn unreadable_log(&self) -> Option<u64> {
         match self {
             CompactError::Entry { log, .. } | CompactError::Index { log, .. } => Some(*log),
@@ -62,7 +66,7 @@ impl CompactError {
 
 impl State {
     pub(in crate::engine) fn log_space(&self, log: &Log) -> LogSpace {
-        let used = self.ledgers.use_of(log.id);
+        let used = self.ledgers.usage_of(log.id);
         let live = used.bytes + used.entries * SLOT_BYTES as u64 + used.parts * RUN_BYTES as u64;
         LogSpace {
             log: log.id,
@@ -74,18 +78,19 @@ impl State {
 }
 
 impl<T: Send + 'static> Engine<T> {
-    /// How much of each log is live now; logs that must be kept in any case are left out.
+    /// Returns the live and dead bytes of each entry log. Logs that may have lost entries are left out,
+    /// because they must be kept.
     pub(crate) fn log_spaces(&self) -> Vec<LogSpace> {
         let state = self.lock();
         let whole = state.logs.values().filter(|open| state.may_drop(open.log.id));
         whole.map(|open| state.log_space(&open.log)).collect()
     }
 
-    /// Begins to rewrite these logs as one. Blocks.
+    /// Starts rewriting the `victims` logs into one new log. Blocks on disk I/O.
     pub(crate) fn begin_compaction(&self, victims: &[u64]) -> Result<Compaction, CompactError> {
         let (log, victims) = {
-            // No flush runs now, and every later one takes a higher log id: its copy of an entry wins over the one made
-            // here, also when the index is built anew.
+            // Allocate the log id while no flush is running. Every later flush then gets a higher id, so its
+            // copy of an entry overrides the compacted copy, even after the index is rebuilt at startup.
             let _no_flush = self.flush.hold();
             let mut state = self.lock();
             let open = victims.iter().filter_map(|log| Some(state.logs.get(log)?.log.clone()));
@@ -94,7 +99,7 @@ impl<T: Send + 'static> Engine<T> {
         };
         let mut live = Vec::new();
         for victim in &victims {
-            let parts = self.live_of(victim);
+            let parts = self.live_ranges(victim);
             live.extend(parts.map_err(|reason| CompactError::Index { log: victim.id, reason })?);
         }
         live.sort_unstable_by_key(|live| (live.ledger, live.from));
@@ -109,8 +114,9 @@ impl<T: Send + 'static> Engine<T> {
         }
     }
 
-    /// Copies the next entries, about `bytes_max`, and returns their bytes; 0 when all are copied. After an error the
-    /// rewrite must be [abandoned](Engine::abandon_compaction). Blocks.
+    /// Copies about `bytes_max` bytes of live entries to the new log. Returns the number of bytes copied,
+    /// which is 0 when everything has been copied. After an error, the caller must
+    /// [abandon](Engine::abandon_compaction) the rewrite. Blocks on disk I/O.
     pub(crate) fn copy_some(&self, to: &mut Compaction, bytes_max: usize) -> Result<u64, CompactError> {
         let mut copied = 0;
         while copied < bytes_max as u64
@@ -131,11 +137,14 @@ impl<T: Send + 'static> Engine<T> {
         Ok(copied)
     }
 
-    /// Puts the copy in the place of the logs and unlinks them; returns how many bytes that frees. Everything must have
-    /// been copied. Blocks.
+    /// Replaces the old logs with the new log and deletes their files. Returns the number of bytes freed. All
+    /// live entries must have been copied. Blocks on disk I/O.
     pub(crate) fn finish_compaction(&self, done: Compaction) -> Result<u64, CompactError> {
         let Compaction { log, dir, victims, mut live, writer } = done;
-        assert!(live.next(|ledger| self.knows(ledger)).is_none(), "everything is copied");
+        assert!(
+            live.next(|ledger| self.knows(ledger)).is_none(),
+            "all live entries must be copied before a compaction finishes"
+        );
         let sealed = self.seal(writer, log, dir);
         let (open, runs) = sealed.inspect_err(|_| self.disk.discard_log(log, dir))?;
         let bytes = open.log.bytes;
@@ -145,9 +154,9 @@ impl<T: Send + 'static> Engine<T> {
         let dropped: Vec<OpenLog> = {
             let mut state = self.lock();
             let mut unused = victims;
-            // All entries may have been deleted meanwhile.
+            // The new log is dropped too if all its entries were deleted during the rewrite.
             unused.push(log);
-            unused.retain(|log| state.ledgers.use_of(*log).entries == 0);
+            unused.retain(|log| state.ledgers.usage_of(*log).entries == 0);
             unused.iter().filter_map(|log| state.logs.remove(log)).collect()
         };
         Ok(self.drop_logs(&mut progress, dropped)?.saturating_sub(bytes))
@@ -161,26 +170,27 @@ impl<T: Send + 'static> Engine<T> {
         })
     }
 
-    /// Removes an unfinished copy. Blocks.
-    pub(crate) fn abandon_compaction(&self, given_up: Compaction) {
-        let Compaction { log, dir, writer, .. } = given_up;
+    /// Abandons a rewrite and removes its unfinished log. Blocks on disk I/O.
+    pub(crate) fn abandon_compaction(&self, job: Compaction) {
+        let Compaction { log, dir, writer, .. } = job;
         drop(writer);
         self.disk.discard_log(log, dir);
     }
 
-    /// Bytes that a new log may take, wherever it comes to lie. Blocks.
-    pub(crate) fn compaction_room(&self) -> io::Result<u64> {
+    /// Returns the smallest amount of free space among the directories that a new log may be written to.
+    /// Blocks on disk I/O.
+    pub(crate) fn compaction_free_bytes(&self) -> io::Result<u64> {
         let candidates = self.dirs.candidates(0);
         let with_space = candidates.iter().filter(|dir| self.dirs.has_space(**dir));
-        // Where no directory has space, the log goes to the emptiest.
+        // If every directory is low on space, the log goes to the directory with the most free space.
         let possible = with_space.chain(candidates.first());
         let free = possible.map(|dir| Ok(self.disk.storage.space(self.dirs.path(*dir))?.free));
         let free = free.collect::<io::Result<Vec<u64>>>()?;
         Ok(free.into_iter().min().unwrap_or(0))
     }
 
-    /// Readers find each entry in the log that the index names at that moment, the old or the new one. The caller holds
-    /// the flush.
+    /// Points the index at the new log, in batches. Concurrent readers find each entry in either the old or
+    /// the new log. The caller must hold the flush lock.
     fn switch_to(&self, open: OpenLog, runs: &[Run], victims: &[u64]) {
         let log = open.log.clone();
         self.lock().logs.insert(log.id, open);

@@ -1,4 +1,5 @@
-//! Rewriting logs while power fails, disks fill up, entries rot, and clients go on: nothing live is ever lost.
+//! Tests that compaction never loses a live entry, despite power failures, full disks, corrupt entries and
+//! concurrent writes.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +20,8 @@ fn memory() -> MemoryStorage {
     storage
 }
 
-/// Three logs; ledgers 2, 4 and 6 are deleted, entry 1:2 was written again.
+/// Returns a store with three entry logs, in which ledgers 2, 4 and 6 are deleted and entry 1:2 is
+/// overwritten.
 fn half_dead(storage: &Arc<dyn Storage>) -> Store {
     let store = Store::open(storage);
     for log in 0..3 {
@@ -43,13 +45,13 @@ fn holds_what_is_live(store: &Store) {
 }
 
 fn rewrite(engine: &Engine<u64>, logs: &[u64]) -> Result<u64, CompactError> {
-    let mut under_way = engine.begin_compaction(logs)?;
+    let mut job = engine.begin_compaction(logs)?;
     loop {
-        match engine.copy_some(&mut under_way, 1500) {
-            Ok(0) => return engine.finish_compaction(under_way),
+        match engine.copy_some(&mut job, 1500) {
+            Ok(0) => return engine.finish_compaction(job),
             Ok(_) => {}
             Err(error) => {
-                engine.abandon_compaction(under_way);
+                engine.abandon_compaction(job);
                 return Err(error);
             }
         }
@@ -64,9 +66,9 @@ fn live_entries_of_several_logs_become_one_log() {
     let dead: u64 = spaces.iter().map(|space| space.dead).sum();
     let freed = rewrite(&store.engine, &[1, 2, 3]).unwrap();
     assert_eq!(before - log_bytes(&storage), freed);
-    assert!(freed >= dead, "headers and rows are saved too");
+    assert!(freed >= dead, "the space of headers and index rows is freed too");
     assert_eq!(files(&storage, LEDGERS, ".elog").len(), 1);
-    let [space] = store.engine.log_spaces()[..] else { panic!("one log") };
+    let [space] = store.engine.log_spaces()[..] else { panic!("expected exactly one log") };
     assert_eq!(space.dead, 0);
     holds_what_is_live(&store);
     store.engine.abandon();
@@ -76,17 +78,17 @@ fn live_entries_of_several_logs_become_one_log() {
 }
 
 #[test]
-fn what_is_written_or_deleted_meanwhile_counts() {
+fn writes_and_deletions_during_a_rewrite_are_preserved() {
     let storage: Arc<dyn Storage> = Arc::new(memory());
     let store = half_dead(&storage);
-    let mut under_way = store.engine.begin_compaction(&[1, 2]).unwrap();
+    let mut job = store.engine.begin_compaction(&[1, 2]).unwrap();
     store.put(3, 1, 7);
     store.flush();
-    while store.engine.copy_some(&mut under_way, 1500).unwrap() > 0 {}
+    while store.engine.copy_some(&mut job, 1500).unwrap() > 0 {}
     store.put(3, 6, 8);
     store.flush();
     store.engine.forget(&[LedgerId(5)], 1);
-    store.engine.finish_compaction(under_way).unwrap();
+    store.engine.finish_compaction(job).unwrap();
     let check = |store: &Store| {
         store.holds(1, (0..12).filter(|entry| *entry != 2));
         store.holds(3, [0, 2, 3, 4, 5, 7, 8, 9, 10, 11]);
@@ -124,7 +126,7 @@ fn a_full_or_failing_disk_leaves_everything_as_it_was() {
         rewrite(&store.engine, &[1, 2, 3]).unwrap();
         memory.writes() - before
     };
-    // The last two writes are the copies of the checkpoint.
+    // The last two writes are skipped, because they write the checkpoint copies.
     for n in 1..=steps - 2 {
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::Other] {
             let memory = memory();
@@ -146,17 +148,17 @@ fn a_checkpoint_that_finds_no_space_keeps_the_old_logs() {
     let memory = memory();
     let storage: Arc<dyn Storage> = Arc::new(memory.clone());
     let store = half_dead(&storage);
-    // A checkpoint of so many ledgers takes more than 50 kB.
+    // Add enough ledgers to make the checkpoint larger than 50 kB.
     for ledger in 100..2000 {
         store.engine.turn().fence(LedgerId(ledger), &[7; 20]).unwrap();
     }
     store.put(1, 0, 0);
-    let mut under_way = store.engine.begin_compaction(&[1, 2, 3]).unwrap();
-    while store.engine.copy_some(&mut under_way, 1500).unwrap() > 0 {}
-    // The new log fits, the checkpoint does not, and the journal has nothing to give up for it.
-    while store.engine.journal.files.give_up_spare() {}
+    let mut job = store.engine.begin_compaction(&[1, 2, 3]).unwrap();
+    while store.engine.copy_some(&mut job, 1500).unwrap() > 0 {}
+    // Leave space for the new log but not for the checkpoint, and leave no spare journal file to delete.
+    while store.engine.journal.files.remove_spare() {}
     memory.set_free(45_000);
-    assert_eq!(store.engine.finish_compaction(under_way).unwrap(), 0);
+    assert_eq!(store.engine.finish_compaction(job).unwrap(), 0);
     assert_eq!(files(&storage, LEDGERS, ".elog").len(), 4);
     holds_what_is_live(&store);
     memory.set_free(1 << 30);
@@ -167,33 +169,34 @@ fn a_checkpoint_that_finds_no_space_keeps_the_old_logs() {
     holds_what_is_live(&Store::open(&storage));
 }
 
-/// Takes an image of what a power cut would leave before each step that changes something.
-struct Photographed {
+/// A storage wrapper that, before each modifying operation, saves a snapshot of what a power failure would
+/// leave.
+struct SnapshottingStorage {
     inner: MemoryStorage,
     images: Arc<Mutex<Vec<MemoryStorage>>>,
 }
 
-struct PhotographedFile {
+struct SnapshottingFile {
     inner: Arc<dyn File>,
-    storage: Arc<Photographed>,
+    storage: Arc<SnapshottingStorage>,
 }
 
-impl Photographed {
-    fn photograph(&self) {
+impl SnapshottingStorage {
+    fn snapshot(&self) {
         let torn = (0..4).map(|seed| Unsynced::Torn { seed });
         let fates = torn.chain([Unsynced::Lost, Unsynced::Kept]);
         self.images.lock().unwrap().extend(fates.map(|fate| self.inner.crash(fate)));
     }
 
     fn file(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
-        let storage = Photographed { inner: self.inner.clone(), images: self.images.clone() };
-        Arc::new(PhotographedFile { inner, storage: Arc::new(storage) })
+        let storage = SnapshottingStorage { inner: self.inner.clone(), images: self.images.clone() };
+        Arc::new(SnapshottingFile { inner, storage: Arc::new(storage) })
     }
 }
 
-impl Storage for Photographed {
+impl Storage for SnapshottingStorage {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.photograph();
+        self.snapshot();
         Ok(self.file(self.inner.create(path)?))
     }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -203,11 +206,11 @@ impl Storage for Photographed {
         self.inner.list(dir)
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.photograph();
+        self.snapshot();
         self.inner.rename(from, to)
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.photograph();
+        self.snapshot();
         self.inner.remove(path)
     }
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -217,7 +220,7 @@ impl Storage for Photographed {
         self.inner.create_dir_all(dir)
     }
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.photograph();
+        self.snapshot();
         self.inner.sync_dir(dir)
     }
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -228,16 +231,16 @@ impl Storage for Photographed {
     }
 }
 
-impl File for PhotographedFile {
+impl File for SnapshottingFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.inner.read_exact_at(buffer, offset)
     }
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.storage.photograph();
+        self.storage.snapshot();
         self.inner.write_all_at(bytes, offset)
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.storage.photograph();
+        self.storage.snapshot();
         self.inner.sync_data()
     }
     fn len(&self) -> io::Result<u64> {
@@ -247,7 +250,7 @@ impl File for PhotographedFile {
         self.inner.allocate(length)
     }
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.storage.photograph();
+        self.storage.snapshot();
         self.inner.truncate(length)
     }
 }
@@ -255,7 +258,7 @@ impl File for PhotographedFile {
 #[test]
 fn a_power_failure_at_any_step_of_a_rewrite_loses_nothing() {
     let images = Arc::new(Mutex::new(Vec::new()));
-    let photographed = Photographed { inner: memory(), images: images.clone() };
+    let photographed = SnapshottingStorage { inner: memory(), images: images.clone() };
     let storage: Arc<dyn Storage> = Arc::new(photographed);
     let store = half_dead(&storage);
     let before = images.lock().unwrap().len();

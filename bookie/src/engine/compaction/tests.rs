@@ -1,4 +1,4 @@
-//! Space comes back within a minute of the last reason to keep it.
+//! Tests that compaction reclaims disk space within a minute after the data is deleted.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn empty(memory: &MemoryStorage) -> (Arc<dyn Storage>, Store) {
     (storage, store)
 }
 
-struct World {
+struct Fixture {
     storage: Arc<dyn Storage>,
     store: Store,
     clock: Arc<ManualClock>,
@@ -30,13 +30,13 @@ struct World {
     background: Background,
 }
 
-impl World {
-    /// Six logs, each with ten entries of each ledger.
-    fn new(bytes_per_second: u64) -> World {
-        World::on(&MemoryStorage::new(), bytes_per_second)
+impl Fixture {
+    /// Creates six entry logs, each with ten entries of every ledger.
+    fn new(bytes_per_second: u64) -> Fixture {
+        Fixture::on(&MemoryStorage::new(), bytes_per_second)
     }
 
-    fn on(memory: &MemoryStorage, bytes_per_second: u64) -> World {
+    fn on(memory: &MemoryStorage, bytes_per_second: u64) -> Fixture {
         let (storage, store) = empty(memory);
         for log in 0..6 {
             for ledger in 0..LEDGERS_STORED {
@@ -44,10 +44,10 @@ impl World {
             }
             store.flush();
         }
-        World::over(storage, store, Settings { live_ratio: 0.8, bytes_per_second, small_bytes: 0 })
+        Fixture::over(storage, store, Settings { live_ratio: 0.8, bytes_per_second, small_bytes: 0 })
     }
 
-    fn over(storage: Arc<dyn Storage>, store: Store, settings: Settings) -> World {
+    fn over(storage: Arc<dyn Storage>, store: Store, settings: Settings) -> Fixture {
         let (clock, freed) = (ManualClock::new(), Arc::new(Notify::new()));
         let mut background = Background::new();
         let compactor = Compactor {
@@ -58,10 +58,10 @@ impl World {
             stop: background.stop(),
         };
         background.spawn(compactor.run());
-        World { storage, store, clock, freed, background }
+        Fixture { storage, store, clock, freed, background }
     }
 
-    /// A moment for the compactor, after which it waits for time to pass.
+    /// Lets the compactor run briefly, until it waits for the clock.
     async fn step(&self) {
         for _ in 0..10 {
             tokio::task::yield_now().await;
@@ -84,78 +84,78 @@ fn live_bytes(ledgers: u64) -> u64 {
 
 #[tokio::test]
 async fn space_of_deleted_ledgers_comes_back_within_seconds_and_never_more_than_that() {
-    let world = World::new(1 << 20);
-    let all = log_bytes(&world.storage);
+    let fixture = Fixture::new(1 << 20);
+    let all = log_bytes(&fixture.storage);
     assert!(all >= live_bytes(LEDGERS_STORED));
-    // Nothing is rewritten for little.
-    world.forget(0..4);
+    // A small amount of dead space does not trigger a rewrite.
+    fixture.forget(0..4);
     for _ in 0..200 {
-        world.step().await;
+        fixture.step().await;
     }
-    assert_eq!(log_bytes(&world.storage), all);
+    assert_eq!(log_bytes(&fixture.storage), all);
 
-    world.forget(4..36);
-    let begun = world.clock.now();
-    while log_bytes(&world.storage) > live_bytes(4) * 5 / 4 {
-        world.step().await;
-        assert!(log_bytes(&world.storage) >= live_bytes(4));
-        (36..40).for_each(|ledger| world.store.holds(ledger, [0, 31, 59]));
-        let took = world.clock.now() - begun;
-        assert!(took < Duration::from_secs(30), "still {} bytes", log_bytes(&world.storage));
+    fixture.forget(4..36);
+    let begun = fixture.clock.now();
+    while log_bytes(&fixture.storage) > live_bytes(4) * 5 / 4 {
+        fixture.step().await;
+        assert!(log_bytes(&fixture.storage) >= live_bytes(4));
+        (36..40).for_each(|ledger| fixture.store.holds(ledger, [0, 31, 59]));
+        let took = fixture.clock.now() - begun;
+        assert!(took < Duration::from_secs(30), "still {} bytes", log_bytes(&fixture.storage));
     }
-    world.forget(36..40);
-    while log_bytes(&world.storage) > 0 {
-        world.step().await;
-        assert!(world.clock.now() - begun < Duration::from_secs(60));
+    fixture.forget(36..40);
+    while log_bytes(&fixture.storage) > 0 {
+        fixture.step().await;
+        assert!(fixture.clock.now() - begun < Duration::from_secs(60));
     }
-    world.background.end().await;
+    fixture.background.end().await;
 }
 
-/// Rewriting left more space alone than a small or a full disk has, and so no space ever came back.
+/// Compaction must reclaim space even if the disk has less free space than the usual safety margin.
 #[tokio::test]
-async fn the_last_bytes_of_a_disk_are_enough_to_make_room() {
+async fn compaction_reclaims_space_on_a_nearly_full_disk() {
     let memory = MemoryStorage::new();
-    let world = World::on(&memory, 1 << 30);
+    let fixture = Fixture::on(&memory, 1 << 30);
     memory.set_free(2 * live_bytes(2));
-    world.forget(2..LEDGERS_STORED);
-    while log_bytes(&world.storage) > live_bytes(2) * 5 / 4 {
-        world.step().await;
-        assert!(world.clock.now() < Duration::from_secs(60), "still {} bytes", log_bytes(&world.storage));
+    fixture.forget(2..LEDGERS_STORED);
+    while log_bytes(&fixture.storage) > live_bytes(2) * 5 / 4 {
+        fixture.step().await;
+        assert!(fixture.clock.now() < Duration::from_secs(60), "still {} bytes", log_bytes(&fixture.storage));
     }
-    (0..2).for_each(|ledger| world.store.holds(ledger, 0..ENTRIES));
-    world.background.end().await;
+    (0..2).for_each(|ledger| fixture.store.holds(ledger, 0..ENTRIES));
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn copying_keeps_to_its_rate() {
-    let world = World::new(20_000);
-    world.forget(0..20);
-    let (begun, live) = (world.clock.now(), live_bytes(20));
-    while log_bytes(&world.storage) > live * 5 / 4 {
-        world.step().await;
+    let fixture = Fixture::new(20_000);
+    fixture.forget(0..20);
+    let (begun, live) = (fixture.clock.now(), live_bytes(20));
+    while log_bytes(&fixture.storage) > live * 5 / 4 {
+        fixture.step().await;
     }
-    let took = world.clock.now() - begun;
+    let took = fixture.clock.now() - begun;
     let least = Duration::from_secs(live / 20_000);
     assert!(took >= least && took < least * 5 / 4, "{live} bytes took {took:?}");
-    world.background.end().await;
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn an_unreadable_log_does_not_keep_the_others_from_being_rewritten() {
-    let world = World::new(1 << 30);
-    let path = files(&world.storage, LEDGERS, ".elog").remove(2);
-    let whole = content(&world.storage, &path);
+    let fixture = Fixture::new(1 << 30);
+    let path = files(&fixture.storage, LEDGERS, ".elog").remove(2);
+    let whole = content(&fixture.storage, &path);
     let at = whole.windows(16).position(|bytes| bytes == b"payload of 39:25").unwrap();
-    let file = world.storage.open(&path).unwrap();
+    let file = fixture.storage.open(&path).unwrap();
     file.write_all_at(&[whole[at] ^ 1], at as u64).unwrap();
-    world.forget(0..38);
+    fixture.forget(0..38);
     let least = whole.len() as u64 + live_bytes(2) * 5 / 6;
-    while log_bytes(&world.storage) > least * 5 / 4 {
-        world.step().await;
+    while log_bytes(&fixture.storage) > least * 5 / 4 {
+        fixture.step().await;
     }
-    assert_eq!(content(&world.storage, &path).len(), whole.len());
-    world.store.holds(39, (0..ENTRIES).filter(|entry| *entry != 25));
-    world.background.end().await;
+    assert_eq!(content(&fixture.storage, &path).len(), whole.len());
+    fixture.store.holds(39, (0..ENTRIES).filter(|entry| *entry != 25));
+    fixture.background.end().await;
 }
 
 #[tokio::test]
@@ -164,41 +164,42 @@ async fn small_logs_are_merged_though_everything_in_them_lives_and_large_ones_ar
     store.add(1, 0..200);
     store.flush();
     let settings = Settings { live_ratio: 0.8, bytes_per_second: 50_000, small_bytes: 150_000 };
-    let world = World::over(storage, store, settings);
-    let large = files(&world.storage, LEDGERS, ".elog").remove(0);
+    let fixture = Fixture::over(storage, store, settings);
+    let large = files(&fixture.storage, LEDGERS, ".elog").remove(0);
     for flush in 0..40 {
-        world.store.add(2 + flush % 3, flush * 5..flush * 5 + 5);
-        world.store.flush();
-        world.step().await;
+        fixture.store.add(2 + flush % 3, flush * 5..flush * 5 + 5);
+        fixture.store.flush();
+        fixture.step().await;
     }
-    let logs = || files(&world.storage, LEDGERS, ".elog");
-    let begun = world.clock.now();
-    // 40 of 5 kB each; those that were merged are of the next size, and fewer than eight.
+    let logs = || files(&fixture.storage, LEDGERS, ".elog");
+    let begun = fixture.clock.now();
+    // There are 40 small logs of 5 kB each. Merged logs fall into the next size class, where there are fewer
+    // than eight.
     while logs().len() > 1 + 5 + 7 {
-        world.step().await;
+        fixture.step().await;
     }
-    assert!(world.clock.now() - begun < Duration::from_secs(60));
+    assert!(fixture.clock.now() - begun < Duration::from_secs(60));
     assert!(logs().contains(&large));
     for flush in 0..40 {
-        world.store.holds(2 + flush % 3, flush * 5..flush * 5 + 5);
+        fixture.store.holds(2 + flush % 3, flush * 5..flush * 5 + 5);
     }
-    world.background.end().await;
-    world.store.engine.abandon();
-    let again = Store::open(&world.storage);
+    fixture.background.end().await;
+    fixture.store.engine.abandon();
+    let again = Store::open(&fixture.storage);
     (0..40).for_each(|flush| again.holds(2 + flush % 3, flush * 5..flush * 5 + 5));
 }
 
 #[test]
-fn of_small_logs_those_of_one_size_are_merged_once_they_are_many() {
+fn small_logs_are_merged_once_a_size_class_has_enough() {
     const KIB: u64 = 1 << 10;
     let few = |from: u64, count: u64, live: u64| (from..from + count).map(move |log| space(log, 1, live, 0));
     let chosen = |spaces: Vec<LogSpace>, room| small(spaces, 1 << 20, room);
     assert_eq!(chosen(few(1, 7, 10 * KIB).collect(), 1 << 30), [0; 0]);
-    assert_eq!(chosen(few(1, 20, 2 << 20).collect(), 1 << 30), [0; 0], "large ones");
+    assert_eq!(chosen(few(1, 20, 2 << 20).collect(), 1 << 30), [0; 0], "large logs are not merged");
     let mixed: Vec<_> = few(1, 7, 10 * KIB).chain(few(20, 9, 200 * KIB)).chain(few(9, 1, 11 * KIB)).collect();
     assert_eq!(chosen(mixed.clone(), 1 << 30), [1, 2, 3, 4, 5, 6, 7, 9], "the smallest size first");
     assert_eq!(chosen(mixed[7..16].to_vec(), 1 << 30), (20..29).collect::<Vec<_>>());
-    assert_eq!(chosen(mixed, 30 * KIB), [0; 0], "not for a handful");
+    assert_eq!(chosen(mixed, 30 * KIB), [0; 0], "logs are not merged if too few fit in the free space");
     assert_eq!(chosen(few(1, 1000, 10 * KIB).collect(), 1 << 30).len(), 256);
 }
 
@@ -207,7 +208,7 @@ fn space(log: u64, age: u64, live: u64, dead: u64) -> LogSpace {
 }
 
 #[test]
-fn those_logs_are_chosen_that_give_back_most_for_what_is_copied() {
+fn logs_that_free_most_per_byte_copied_are_chosen_first() {
     const MIB: u64 = 1 << 20;
     let spaces = vec![
         space(1, 9, 90 * MIB, 10 * MIB),

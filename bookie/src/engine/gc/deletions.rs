@@ -1,4 +1,5 @@
-//! Deletions that the watch has told of and the collector has not taken yet. Bounded by the ledgers of this bookie.
+//! Buffers the ledger deletions that the watch has reported until the collector processes them. The buffer is
+//! bounded by the number of ledgers on this bookie.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
@@ -22,11 +23,11 @@ struct State {
 
 impl Deletions {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while holding what was heard")
+        self.state.lock().expect("the deletion buffer lock is not poisoned")
     }
 
-    /// Notes that events up to now may be missing: only a sweep finds what they would have told.
-    pub(super) fn missed_some(&self) {
+    /// Records that deletions may have been missed, so that the collector runs a sweep to find them.
+    pub(super) fn request_sweep(&self) {
         self.lock().missed = true;
         self.changed.notify_one();
     }
@@ -39,17 +40,18 @@ impl Deletions {
                     self.changed.notify_one();
                 }
             }
-            WatchEvent::Resync => self.missed_some(),
+            WatchEvent::Resync => self.request_sweep(),
             WatchEvent::Changed { .. } => {}
         }
     }
 
-    /// Waits until there is something to [`drain`](Self::drain). Cancel-safe.
-    pub(super) async fn something(&self) {
+    /// Waits until [`drain`](Self::drain) has something to return. Cancel-safe.
+    pub(super) async fn wait_for_change(&self) {
         self.changed.notified().await;
     }
 
-    /// The deleted ledgers, and whether there may be more.
+    /// Takes the buffered deletions. Also returns whether a sweep is needed because deletions may have been
+    /// missed.
     pub(super) fn drain(&self) -> (BTreeSet<LedgerId>, bool) {
         let state = std::mem::take(&mut *self.lock());
         (state.deleted, state.missed)

@@ -1,13 +1,14 @@
-//! Garbage collection: finds ledgers that were deleted, and forgets them. That takes two proofs: two point reads of the
-//! ledger's metadata that succeeded and found nothing, the grace period apart, from a store that knows this bookie.
-//! Watches and listings only say where to look. Any error of the store ends a round with nothing forgotten.
+//! Garbage collection: finds deleted ledgers and drops their data. A ledger counts as deleted only after two
+//! successful point reads of its metadata, a grace period apart, have both found nothing, and only if the
+//! metadata store has this bookie's cookie. Watches and listings only supply candidates. Any metadata store
+//! error ends the round without dropping anything.
 //!
-//! A watch tells of deletions at once. What it misses (while the bookie was down, or in a burst that was too long for
-//! it) is found by a sweep: the names next to each ledger of this bookie are listed, one request for up to 10,000
-//! ledgers in a row, and a ledger that is not listed becomes a suspect. A million ledgers cost the store a hundred
-//! requests a sweep.
+//! A watch reports deletions immediately. A periodic sweep finds the deletions that the watch missed, because
+//! the bookie was down or a burst of events overflowed the watch. The sweep lists the metadata folder of each
+//! local ledger, with one request per 10,000 consecutive ledger ids, and treats unlisted ledgers as
+//! candidates. A sweep of a million ledgers costs a hundred requests.
 //!
-//! Ledgers that only other bookies hold by now are dropped too: see `overreplicated`.
+//! Ledgers that have been re-replicated away from this bookie are dropped too; see `overreplicated`.
 
 mod deletions;
 mod overreplicated;
@@ -32,69 +33,73 @@ use self::overreplicated::Overreplicated;
 pub(crate) use self::request::SweepRequest;
 use crate::cookie;
 use crate::engine::Engine;
-use crate::engine::background::Stop;
+use crate::engine::background::StopSignal;
 use crate::identity::Identity;
 
-/// Point reads that may be under way at once: some ten thousand a second against a store a millisecond away, and no
-/// flood for one that is slower.
+/// Maximum number of concurrent point reads of the metadata store. This allows tens of thousands of reads per
+/// second at 1 ms latency, without flooding a slower store.
 const READS_MAX: usize = 32;
 
-/// A failed round is tried again after this; sweeps that a broken watch asks for are at least this far apart.
-const RETRY: Duration = Duration::from_secs(5);
+/// Delay before a failed round is retried. Also the minimum interval between sweeps triggered by a broken
+/// watch.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// While there is little space, sweeps are no further apart than this, whatever the settings say: adds wait for the
-/// space of deleted ledgers, also of those that no watch told of.
+/// Maximum interval between sweeps while disk space is low, overriding the configured interval. Adds are then
+/// waiting for the space of deleted ledgers, including deletions that the watch missed.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// When ledgers are looked for and forgotten.
+/// The timing settings of garbage collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    /// Between two sweeps.
+    /// Interval between sweeps.
     pub(crate) interval: Duration,
-    /// Between the two reads that prove an absence.
+    /// Delay between the two metadata reads that confirm a ledger's deletion.
     pub(crate) grace: Duration,
 }
 
-/// See the module.
+/// The background task that finds deleted ledgers and drops their data.
 pub(crate) struct Collector<T> {
     pub(crate) engine: Arc<Engine<T>>,
     pub(crate) metadata: SharedMetadata,
     pub(crate) clock: SharedClock,
-    /// The bookie that the store must know.
+    /// This bookie's identity, which must match its cookie in the metadata store before any ledger is
+    /// dropped.
     pub(crate) identity: Identity,
     pub(crate) settings: Settings,
-    /// Notified when ledgers were forgotten: the compactor can free their space.
+    /// Notified when ledgers have been dropped, so that the compactor can reclaim their space.
     pub(crate) freed: Arc<Notify>,
     /// The operator's request for a sweep.
-    pub(crate) asked: Arc<SweepRequest>,
-    pub(crate) stop: Stop,
+    pub(crate) sweep_request: Arc<SweepRequest>,
+    pub(crate) stop: StopSignal,
 }
 
-/// Why nothing is forgotten now.
+/// The reason why a garbage collection round could not confirm any deletion.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoProof {
+pub(crate) enum GcError {
     #[error("{0}")]
     Metadata(#[from] MetadataError),
     #[error(
-        "the metadata store does not know this bookie: it was emptied, or is another one; no ledger is forgotten"
+        "the metadata store has no matching cookie for this bookie, so it was wiped or belongs to another \
+         cluster; no ledger is dropped"
     )]
-    Stranger,
+    UnknownBookie,
 }
 
 /// Ledgers that may have been deleted.
 #[derive(Debug, Default)]
-struct Suspects {
-    /// Not looked at yet.
+struct Candidates {
+    /// Candidates whose metadata has not been read yet.
     new: BTreeSet<LedgerId>,
-    /// Read once and not found, with the time after that read.
+    /// Candidates whose first metadata read found nothing, each with the time of that read.
     absent: HashMap<LedgerId, Duration>,
 }
 
 impl<T: Send + 'static> Collector<T> {
-    /// Looks for deleted ledgers until told to stop.
+    /// Runs garbage collection until the task is stopped.
     pub(crate) async fn run(self) {
         let deletions = Deletions::default();
-        // The watch begins before the first sweep, which then need not be repeated for what it may have missed.
+        // The biased order starts the watch before the first sweep, so that sweep covers everything that the
+        // watch missed.
         tokio::select! {
             biased;
             () = self.stop.wait() => {}
@@ -104,28 +109,29 @@ impl<T: Send + 'static> Collector<T> {
         }
     }
 
-    /// Notes what the watch tells, and never keeps it waiting.
+    /// Watches the ledger metadata and records deletions, without ever blocking the watch. Restarts the watch
+    /// if it ends.
     async fn listen(&self, deletions: &Deletions) {
         loop {
             let mut watch = self.metadata.watch(&format!("{}/", paths::ROOT));
-            // No event tells of what was deleted before this watch began.
-            deletions.missed_some();
+            // The watch does not report deletions from before it started, so request a sweep.
+            deletions.request_sweep();
             while let Some(event) = watch.next().await {
                 deletions.take(event, |ledger| self.engine.knows(ledger));
             }
-            self.clock.sleep(RETRY).await;
+            self.clock.sleep(RETRY_DELAY).await;
         }
     }
 
     async fn take_requests(&self, deletions: &Deletions) {
         loop {
-            self.asked.next().await;
-            deletions.missed_some();
+            self.sweep_request.next().await;
+            deletions.request_sweep();
         }
     }
 
     async fn collect(&self, deletions: &Deletions) {
-        let (mut suspects, mut overreplicated) = (Suspects::default(), Overreplicated::default());
+        let (mut candidates, mut overreplicated) = (Candidates::default(), Overreplicated::default());
         let (mut last_sweep, mut next_sweep) = (None, self.clock.now());
         let mut mode = self.engine.mode();
         loop {
@@ -133,22 +139,23 @@ impl<T: Send + 'static> Collector<T> {
                 next_sweep =
                     next_sweep.min(last_sweep.map_or(Duration::ZERO, |last| last + LOW_SPACE_INTERVAL));
             }
-            let wake = suspects.next_due(self.settings.grace).map_or(next_sweep, |due| due.min(next_sweep));
+            let wake = candidates.next_due(self.settings.grace).map_or(next_sweep, |due| due.min(next_sweep));
             let wait = self.clock.sleep(wake.saturating_sub(self.clock.now()));
             tokio::select! {
-                () = deletions.something() => {}
+                () = deletions.wait_for_change() => {}
                 () = wait => {}
-                // It cannot fail: the engine has the sender, and the collector holds the engine.
+                // This cannot fail, because the engine owns the sender and the collector keeps the engine
+                // alive.
                 _ = mode.changed() => {}
             }
             let (deleted, missed) = deletions.drain();
-            suspects.new.extend(deleted);
+            candidates.new.extend(deleted);
             if missed {
-                next_sweep = next_sweep.min(last_sweep.map_or(Duration::ZERO, |last| last + RETRY));
+                next_sweep = next_sweep.min(last_sweep.map_or(Duration::ZERO, |last| last + RETRY_DELAY));
             }
             let sweep = self.clock.now() >= next_sweep;
             let begun = self.clock.now();
-            let mut round = self.round(&mut suspects, sweep).await;
+            let mut round = self.round(&mut candidates, sweep).await;
             if sweep && round.is_ok() {
                 round = self.drop_overreplicated(&mut overreplicated).await;
             }
@@ -156,63 +163,63 @@ impl<T: Send + 'static> Collector<T> {
             match round {
                 Ok(()) if sweep => {
                     last_sweep = Some(self.clock.now());
-                    if self.asked.is_pending() {
-                        self.asked.done();
+                    if self.sweep_request.is_pending() {
+                        self.sweep_request.done();
                         self.freed.notify_one();
                     }
                     next_sweep = self.clock.now() + self.settings.interval;
                 }
                 Ok(()) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot look for deleted ledgers now");
-                    self.clock.sleep(RETRY).await;
+                    tracing::warn!(%error, "garbage collection could not check for deleted ledgers; retrying after a delay");
+                    self.clock.sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    /// Reads the metadata of every suspect that is due, and forgets those that are proven to be deleted.
-    async fn round(&self, suspects: &mut Suspects, sweep: bool) -> Result<(), NoProof> {
+    /// Reads the metadata of every candidate that is due, and drops the ledgers whose deletion is confirmed.
+    async fn round(&self, candidates: &mut Candidates, sweep: bool) -> Result<(), GcError> {
         if sweep {
             let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
-            // The runtime is ending when this cannot be done.
+            // The blocking task fails only if the runtime is shutting down.
             let _ = tokio::task::spawn_blocking(move || engine.expire_deleted(now_ms)).await;
-            suspects.new.append(&mut self.unlisted().await?);
+            candidates.new.append(&mut self.unlisted().await?);
         }
-        let new: Vec<_> = suspects.new.iter().copied().collect();
+        let new: Vec<_> = candidates.new.iter().copied().collect();
         for (ledger, present) in self.read(new).await? {
-            suspects.new.remove(&ledger);
+            candidates.new.remove(&ledger);
             if !present {
-                suspects.absent.entry(ledger).or_insert(self.clock.now());
+                candidates.absent.entry(ledger).or_insert(self.clock.now());
             }
         }
-        let due = suspects.due(self.clock.now(), self.settings.grace);
+        let due = candidates.due(self.clock.now(), self.settings.grace);
         if due.is_empty() {
             return Ok(());
         }
         let read = self.read(due).await?;
-        self.check_known().await?;
+        self.check_cookie().await?;
         let dead: Vec<_> = read.iter().filter(|(_, present)| !present).map(|(ledger, _)| *ledger).collect();
         for (ledger, _) in &read {
-            suspects.absent.remove(ledger);
+            candidates.absent.remove(ledger);
         }
-        tracing::info!(ledgers = dead.len(), "forgetting deleted ledgers");
+        tracing::info!(ledgers = dead.len(), "dropping the data of deleted ledgers");
         let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
         let _ = tokio::task::spawn_blocking(move || engine.forget(&dead, now_ms)).await;
         self.freed.notify_one();
         Ok(())
     }
 
-    /// Ledgers of this bookie that no listing names.
-    async fn unlisted(&self) -> Result<BTreeSet<LedgerId>, NoProof> {
+    /// Returns this bookie's ledgers that are missing from the metadata store's listings.
+    async fn unlisted(&self) -> Result<BTreeSet<LedgerId>, GcError> {
         let mut folders: BTreeMap<String, Vec<LedgerId>> = BTreeMap::new();
-        // The bookie's ledgers are taken before the store is asked: metadata exists before a ledger's first add, so a
-        // new ledger cannot look deleted.
+        // Collect the local ledgers before listing the store. A ledger's metadata exists before its first
+        // add, so in this order a new ledger cannot appear to be deleted.
         for ledger in self.engine.ledgers() {
             folders.entry(folder_and_name(ledger).0).or_default().push(ledger);
         }
         let mut unlisted = BTreeSet::new();
-        // One at a time: a sweep is not urgent.
+        // List the folders one at a time, because a sweep is not urgent.
         for (folder, ledgers) in folders {
             let listed: HashSet<String> = self.metadata.children(&folder).await?.into_iter().collect();
             unlisted
@@ -221,8 +228,8 @@ impl<T: Send + 'static> Collector<T> {
         Ok(unlisted)
     }
 
-    /// Point reads: whether each ledger has metadata. The first error is the result of all.
-    async fn read(&self, ledgers: Vec<LedgerId>) -> Result<Vec<(LedgerId, bool)>, NoProof> {
+    /// Returns whether each ledger has metadata, using one point read per ledger. Fails if any read fails.
+    async fn read(&self, ledgers: Vec<LedgerId>) -> Result<Vec<(LedgerId, bool)>, GcError> {
         let reads = stream::iter(ledgers).map(|ledger| async move {
             let present = self.metadata.get(&ledger_path(ledger)).await?.is_some();
             Ok((ledger, present))
@@ -230,15 +237,16 @@ impl<T: Send + 'static> Collector<T> {
         reads.buffer_unordered(READS_MAX).try_collect().await
     }
 
-    /// Fails unless the store has this bookie's cookie: a store that was emptied has neither cookie nor ledgers.
-    async fn check_known(&self) -> Result<(), NoProof> {
+    /// Returns an error unless the metadata store has this bookie's cookie. A wiped store has neither cookies
+    /// nor ledgers, and must not be taken as evidence of deletion.
+    async fn check_cookie(&self) -> Result<(), GcError> {
         let known = cookie::known_instance(&self.metadata, &self.identity.bookie).await?;
-        (known == Some(self.identity.instance.to_string())).then_some(()).ok_or(NoProof::Stranger)
+        (known == Some(self.identity.instance.to_string())).then_some(()).ok_or(GcError::UnknownBookie)
     }
 }
 
-impl Suspects {
-    /// When the next absence may be proved.
+impl Candidates {
+    /// Returns the earliest time at which a candidate's grace period ends.
     fn next_due(&self, grace: Duration) -> Option<Duration> {
         self.absent.values().min().map(|since| *since + grace)
     }
@@ -251,6 +259,6 @@ impl Suspects {
 
 fn folder_and_name(ledger: LedgerId) -> (String, String) {
     let path = ledger_path(ledger);
-    let (folder, name) = path.rsplit_once('/').expect("a ledger's key has folders");
+    let (folder, name) = path.rsplit_once('/').expect("a ledger's metadata path contains a slash");
     (folder.to_owned(), name.to_owned())
 }

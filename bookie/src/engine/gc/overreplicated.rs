@@ -1,13 +1,13 @@
-//! Drops over-replicated ledgers: their entries lie here though their metadata names other bookies only, because this
-//! bookie was replaced, in whole or for one ledger.
+//! Drops over-replicated ledgers. These are ledgers whose entries are stored here although their metadata
+//! lists only other bookies, because this bookie was replaced in their ensembles.
 //!
-//! Only closed ledgers count: the ensemble of an open one may be about to change. A replicator copies entries to a
-//! bookie before the metadata names it, so that a ledger being copied here looks just the same. Time tells them apart:
-//! entries are dropped only when two looks, [`QUIET`] apart, found the same version of the metadata and the same
-//! entries here, and when no replicator has locked the ledger. A fence is kept, so that a writer that was paused finds
-//! it.
+//! Only closed ledgers are considered, because the ensemble of an open ledger may be about to change. A
+//! ledger that is being re-replicated to this bookie looks the same, because its entries are copied before
+//! its metadata is updated. Entries are therefore dropped only if two checks, [`QUIET_PERIOD`] apart, find the same
+//! metadata version and the same local entries, and no replication worker holds the ledger's lock. A fence is
+//! kept, so that a paused writer is still rejected.
 //!
-//! Every ledger of this bookie is checked about once a day, a part of them at each sweep.
+//! Each sweep checks a fraction of the ledgers, so that every ledger is checked about once a day.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,60 +19,69 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_proto_bookkeeper::underreplication::lock_path;
 
-use super::removal::Holding;
-use super::{Collector, NoProof, READS_MAX};
+use super::removal::StoredEntries;
+use super::{Collector, GcError, READS_MAX};
 
-/// Between the two looks. A replicator adds entries without such a pause, and names its bookie right after the last
-/// one.
-pub(super) const QUIET: Duration = Duration::from_secs(3600);
+/// Time for which an over-replicated ledger must stay unchanged before it is dropped. A replication worker
+/// never pauses this long between adds, and updates the metadata right after its last add.
+pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Each sweep checks this part of the ledgers: with the default interval a ledger's turn comes once a day. A million
-/// ledgers cost the store ten thousand reads each quarter of an hour.
+/// Number of sweeps over which all ledgers are checked once, which is one day with the default interval. With
+/// a million ledgers, this costs about 10,000 metadata reads every 15 minutes.
 const SWEEPS: usize = 96;
 
-/// Ledgers that each sweep checks at least.
+/// Minimum number of ledgers that each sweep checks.
 const LEDGERS_MIN: usize = 1000;
 
-/// Suspects after their first look. Bounded by the ledgers of this bookie.
+/// The ledgers that appeared over-replicated at their first check. The size is bounded by the number of
+/// ledgers on this bookie.
 #[derive(Debug, Default)]
 pub(super) struct Overreplicated {
     /// The last ledger that was checked.
     after: Option<LedgerId>,
-    seen: HashMap<LedgerId, Seen>,
+    seen: HashMap<LedgerId, FirstCheck>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Seen {
+struct FirstCheck {
     at: Duration,
     version: Version,
-    holding: Holding,
+    holding: StoredEntries,
 }
 
 impl Overreplicated {
-    /// The ledgers whose turn it is, of all in ascending order, and those whose second look is due.
+    /// Returns the ledgers to check in this sweep: the next slice of `all`, which must be sorted, and the
+    /// ledgers whose second check is due.
     fn turn(&mut self, all: &[LedgerId], now: Duration) -> Vec<LedgerId> {
         let from = self.after.map_or(0, |after| all.partition_point(|ledger| *ledger <= after));
         let some = &all[from..];
         let some = &some[..some.len().min(LEDGERS_MIN.max(all.len().div_ceil(SWEEPS)))];
-        // From the beginning after the last one.
+        // After the last ledger, the next sweep starts again from the first.
         self.after = some.last().copied().filter(|last| Some(last) != all.last());
-        let due = self.seen.iter().filter(|(_, seen)| now >= seen.at + QUIET).map(|(ledger, _)| *ledger);
+        let due =
+            self.seen.iter().filter(|(_, seen)| now >= seen.at + QUIET_PERIOD).map(|(ledger, _)| *ledger);
         let mut turn: Vec<_> = due.chain(some.iter().copied()).collect();
         turn.sort_unstable();
         turn.dedup();
         turn
     }
 
-    /// Notes what a look found; true when the ledger is proven to be over-replicated.
-    fn look(&mut self, ledger: LedgerId, now: Duration, found: Option<(Version, Holding)>) -> bool {
+    /// Records the result of checking a ledger. Returns true if the ledger is confirmed to be
+    /// over-replicated.
+    fn record_check(
+        &mut self,
+        ledger: LedgerId,
+        now: Duration,
+        found: Option<(Version, StoredEntries)>,
+    ) -> bool {
         let Some((version, holding)) = found else {
             self.seen.remove(&ledger);
             return false;
         };
         match self.seen.get(&ledger) {
-            Some(seen) if (seen.version, seen.holding) == (version, holding) => now >= seen.at + QUIET,
+            Some(seen) if (seen.version, seen.holding) == (version, holding) => now >= seen.at + QUIET_PERIOD,
             _ => {
-                self.seen.insert(ledger, Seen { at: now, version, holding });
+                self.seen.insert(ledger, FirstCheck { at: now, version, holding });
                 false
             }
         }
@@ -80,11 +89,12 @@ impl Overreplicated {
 }
 
 impl<T: Send + 'static> Collector<T> {
-    /// Checks the ledgers whose turn it is, and drops the entries of those that are proven to be over-replicated.
+    /// Checks this sweep's share of the ledgers, and drops the entries of those confirmed to be
+    /// over-replicated.
     pub(super) async fn drop_overreplicated(
         &self,
         overreplicated: &mut Overreplicated,
-    ) -> Result<(), NoProof> {
+    ) -> Result<(), GcError> {
         let mut all = self.engine.ledgers();
         all.sort_unstable();
         let mut proven = Vec::new();
@@ -92,7 +102,7 @@ impl<T: Send + 'static> Collector<T> {
         for (ledger, version) in self.read_versions(overreplicated.turn(&all, now)).await? {
             let holding = self.engine.holding(ledger);
             let found = version.zip(holding.filter(|holding| holding.is_at_rest()));
-            if overreplicated.look(ledger, now, found) {
+            if overreplicated.record_check(ledger, now, found) {
                 proven.extend(holding.map(|holding| (ledger, holding)));
             }
         }
@@ -106,21 +116,25 @@ impl<T: Send + 'static> Collector<T> {
         if left.is_empty() {
             return Ok(());
         }
-        self.check_known().await?;
+        self.check_cookie().await?;
         let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
-        let dropped = tokio::task::spawn_blocking(move || engine.leave(&left, now_ms)).await;
-        // The runtime is ending when this cannot be done.
+        let dropped = tokio::task::spawn_blocking(move || engine.drop_overreplicated(&left, now_ms)).await;
+        // The blocking task fails only if the runtime is shutting down.
         let ledgers = dropped.unwrap_or(0);
-        tracing::info!(ledgers, "dropped entries of closed ledgers that other bookies hold");
+        tracing::info!(
+            ledgers,
+            "dropped the entries of closed ledgers whose ensembles do not include this bookie"
+        );
         self.freed.notify_one();
         Ok(())
     }
 
-    /// Point reads: the version of each ledger's metadata if that is of a closed ledger and does not name this bookie.
+    /// Reads each ledger's metadata, and returns its version if the ledger is closed and none of its
+    /// ensembles includes this bookie.
     async fn read_versions(
         &self,
         ledgers: Vec<LedgerId>,
-    ) -> Result<Vec<(LedgerId, Option<Version>)>, NoProof> {
+    ) -> Result<Vec<(LedgerId, Option<Version>)>, GcError> {
         let reads = stream::iter(ledgers).map(|ledger| async move {
             let value = self.metadata.get(&ledger_path(ledger)).await?;
             let version =
@@ -130,7 +144,8 @@ impl<T: Send + 'static> Collector<T> {
         reads.buffer_unordered(READS_MAX).try_collect().await
     }
 
-    /// Metadata that cannot be decoded may name this bookie.
+    /// Returns whether `record` describes a closed ledger whose ensembles do not include this bookie. Returns
+    /// false if the record cannot be decoded.
     fn is_overreplicated(&self, record: &[u8]) -> bool {
         let Ok(metadata) = LedgerMetadata::decode(record) else { return false };
         let names_us = metadata.segments.values().flatten().any(|bookie| *bookie == self.identity.bookie);

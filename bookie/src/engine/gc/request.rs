@@ -1,11 +1,11 @@
-//! An operator's request for a sweep now. It shortens no proof: a ledger is still found absent twice, the grace period
-//! apart.
+//! Lets an operator trigger a garbage collection sweep. The grace period still applies: a ledger must be
+//! found absent twice before it is dropped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-/// See the module.
+/// A flag through which an operator requests an immediate garbage collection sweep.
 #[derive(Debug, Default)]
 pub(crate) struct SweepRequest {
     pending: AtomicBool,
@@ -13,18 +13,18 @@ pub(crate) struct SweepRequest {
 }
 
 impl SweepRequest {
-    /// Has a sweep begin soon, and dead logs removed after it. Idempotent.
-    pub(crate) fn ask(&self) {
+    /// Requests a sweep, followed by the removal of dead entry logs. Idempotent.
+    pub(crate) fn trigger(&self) {
         self.pending.store(true, Ordering::Relaxed);
         self.changed.notify_one();
     }
 
-    /// Whether a requested sweep has not ended yet.
+    /// Returns whether a requested sweep has not finished yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// A sweep has ended.
+    /// Marks the requested sweep as finished.
     pub(super) fn done(&self) {
         self.pending.store(false, Ordering::Relaxed);
     }

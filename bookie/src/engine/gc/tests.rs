@@ -1,4 +1,5 @@
-//! What is deleted is forgotten, soon; what might not be deleted never.
+//! Tests that deleted ledgers are dropped promptly, and that a ledger whose deletion is unconfirmed is never
+//! dropped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,16 +17,16 @@ use magnetar_proto_bookkeeper::cookie::Cookie;
 use magnetar_proto_bookkeeper::entry::DigestType;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
-use super::overreplicated::QUIET;
+use super::overreplicated::QUIET_PERIOD;
 use super::*;
 use crate::engine::background::Background;
-use crate::engine::{Add, ReadOnlyReason, Refused};
+use crate::engine::{Add, ReadOnlyReason, WriteRejected};
 use crate::testing::{JOURNAL, LEDGERS, Store, add, instance};
 
 const GRACE: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(900);
 
-/// A store that can be told to answer no point read.
+/// A metadata store whose point reads can be made to fail.
 struct Flaky {
     inner: MemoryStore,
     fails: AtomicBool,
@@ -34,7 +35,7 @@ struct Flaky {
 impl MetadataStore for Flaky {
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, MetadataResult<Option<Value>>> {
         if self.fails.load(Ordering::Relaxed) && !key.contains("cookies") {
-            return Box::pin(async { Err(MetadataError::Unavailable("told so".into())) });
+            return Box::pin(async { Err(MetadataError::Unavailable("injected failure".into())) });
         }
         self.inner.get(key)
     }
@@ -63,16 +64,17 @@ impl MetadataStore for Flaky {
     }
 }
 
-struct World {
+struct Fixture {
     store: Store,
     metadata: Arc<Flaky>,
     clock: Arc<ManualClock>,
     background: Background,
 }
 
-impl World {
-    /// A bookie with these ledgers, all of them in the metadata store, and a collector that has looked once.
-    async fn with(ledgers: std::ops::Range<u64>) -> World {
+impl Fixture {
+    /// Creates a bookie with `ledgers`, all present in the metadata store, and a collector that has finished
+    /// its first sweep.
+    async fn with(ledgers: std::ops::Range<u64>) -> Fixture {
         let storage: Arc<dyn Storage> = Arc::new(MemoryStorage::new());
         for dir in [JOURNAL, LEDGERS] {
             storage.create_dir_all(dir.as_ref()).unwrap();
@@ -101,20 +103,20 @@ impl World {
             identity: Identity { instance: instance(), bookie },
             settings: Settings { interval: INTERVAL, grace: GRACE },
             freed: Arc::default(),
-            asked: Arc::default(),
+            sweep_request: Arc::default(),
             stop: background.stop(),
         };
         background.spawn(collector.run());
-        let world = World { store, metadata, clock, background };
-        world.idle().await;
-        world
+        let fixture = Fixture { store, metadata, clock, background };
+        fixture.idle().await;
+        fixture
     }
 
     async fn delete(&self, ledger: u64) {
         self.metadata.delete(&ledger_path(LedgerId(ledger)), Expect::Any).await.unwrap();
     }
 
-    /// Until the collector waits for time to pass.
+    /// Yields until the collector is waiting for the clock.
     async fn idle(&self) {
         for _ in 0..50 {
             tokio::task::yield_now().await;
@@ -140,42 +142,42 @@ impl World {
 
 #[tokio::test]
 async fn a_deleted_ledger_is_forgotten_after_the_grace_period_and_no_other() {
-    let world = World::with(1..5).await;
-    world.delete(2).await;
-    world.pass(GRACE - Duration::from_secs(2)).await;
-    assert_eq!(world.ledgers(), [1, 2, 3, 4]);
-    world.pass(Duration::from_secs(4)).await;
-    assert_eq!(world.ledgers(), [1, 3, 4]);
-    world.pass(2 * GRACE).await;
-    assert_eq!(world.ledgers(), [1, 3, 4]);
-    world.background.end().await;
+    let fixture = Fixture::with(1..5).await;
+    fixture.delete(2).await;
+    fixture.pass(GRACE - Duration::from_secs(2)).await;
+    assert_eq!(fixture.ledgers(), [1, 2, 3, 4]);
+    fixture.pass(Duration::from_secs(4)).await;
+    assert_eq!(fixture.ledgers(), [1, 3, 4]);
+    fixture.pass(2 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 3, 4]);
+    fixture.background.end().await;
 }
 
 #[tokio::test]
-async fn while_space_is_short_nobody_waits_long_for_what_no_watch_told_of() {
-    let world = World::with(1..3).await;
-    world.store.engine.turn().fence(LedgerId(9), &[1; 20]).unwrap();
-    world.pass(LOW_SPACE_INTERVAL + GRACE).await;
-    assert_eq!(world.ledgers(), [1, 2, 9]);
-    world.store.engine.set_read_only(ReadOnlyReason::LowSpace, true);
-    world.pass(LOW_SPACE_INTERVAL + GRACE).await;
-    assert_eq!(world.ledgers(), [1, 2]);
-    world.background.end().await;
+async fn sweeps_run_more_often_while_space_is_low() {
+    let fixture = Fixture::with(1..3).await;
+    fixture.store.engine.turn().fence(LedgerId(9), &[1; 20]).unwrap();
+    fixture.pass(LOW_SPACE_INTERVAL + GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2, 9]);
+    fixture.store.engine.set_read_only(ReadOnlyReason::LowSpace, true);
+    fixture.pass(LOW_SPACE_INTERVAL + GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn a_ledger_that_is_there_again_is_kept() {
-    let world = World::with(1..3).await;
-    world.delete(2).await;
-    world.pass(GRACE / 2).await;
-    world.metadata.put(&ledger_path(LedgerId(2)), Bytes::new(), Expect::Missing).await.unwrap();
-    world.pass(2 * GRACE).await;
-    assert_eq!(world.ledgers(), [1, 2]);
-    world.background.end().await;
+    let fixture = Fixture::with(1..3).await;
+    fixture.delete(2).await;
+    fixture.pass(GRACE / 2).await;
+    fixture.metadata.put(&ledger_path(LedgerId(2)), Bytes::new(), Expect::Missing).await.unwrap();
+    fixture.pass(2 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    fixture.background.end().await;
 }
 
-impl World {
-    /// Replaces the metadata of a ledger by that of one on these bookies.
+impl Fixture {
+    /// Replaces a ledger's metadata with metadata whose ensemble is `bookies`.
     async fn place(&self, ledger: u64, bookies: &[&str], closed: bool) {
         let segments = [(EntryId(0), bookies.iter().map(|id| BookieId::new(id).unwrap()).collect())];
         let metadata = LedgerMetadata {
@@ -197,7 +199,7 @@ impl World {
         self.metadata.put(&key, metadata.encode(), Expect::Any).await.unwrap();
     }
 
-    /// In longer steps.
+    /// Advances the clock by `time`, in steps of one minute.
     async fn pass_long(&self, time: Duration) {
         for _ in 0..time.as_secs() / 60 {
             self.clock.advance(Duration::from_secs(60));
@@ -210,105 +212,106 @@ impl World {
     }
 }
 
-const US: &str = "bookie-1";
+const THIS_BOOKIE: &str = "bookie-1";
 
 #[tokio::test]
-async fn entries_that_only_other_bookies_are_asked_for_go_and_a_fence_stays() {
-    let world = World::with(1..6).await;
+async fn over_replicated_entries_are_dropped_and_a_fence_stays() {
+    let fixture = Fixture::with(1..6).await;
     for ledger in 10..14 {
-        world.place(ledger, &["bookie-2", US], true).await;
-        world.store.add(ledger, 0..5);
+        fixture.place(ledger, &["bookie-2", THIS_BOOKIE], true).await;
+        fixture.store.add(ledger, 0..5);
     }
     for ledger in 1..6 {
-        world.store.engine.turn().add(Add { recovery: true, ..add(ledger, 0) }).unwrap();
+        fixture.store.engine.turn().add(Add { recovery: true, ..add(ledger, 0) }).unwrap();
     }
-    world.store.flush();
-    world.place(10, &["bookie-2", "bookie-3"], true).await;
-    world.place(11, &["bookie-2", "bookie-3"], false).await;
-    world.place(1, &["bookie-2", "bookie-3"], true).await;
-    // A replicator copies it to this bookie, and has not named it yet.
-    world.place(12, &["bookie-2", "bookie-3"], true).await;
+    fixture.store.flush();
+    fixture.place(10, &["bookie-2", "bookie-3"], true).await;
+    fixture.place(11, &["bookie-2", "bookie-3"], false).await;
+    fixture.place(1, &["bookie-2", "bookie-3"], true).await;
+    // A replication worker is copying ledger 12 to this bookie and has not yet updated the metadata.
+    fixture.place(12, &["bookie-2", "bookie-3"], true).await;
     let lock = "/ledgers/underreplication/locks/urL0000000012";
-    world.metadata.put(lock, Bytes::new(), Expect::Missing).await.unwrap();
-    world.pass_long(QUIET).await;
-    assert!(world.has(10) && world.has(1), "one look is no proof");
-    world.pass_long(QUIET).await;
-    assert!(!world.has(10) && !world.has(1));
-    assert!([2, 3, 11, 12, 13].into_iter().all(|ledger| world.has(ledger)));
-    assert!(!world.ledgers().contains(&10));
-    // The writer of ledger 1 finds its fence, a replicator brings it back.
-    let refused = world.store.engine.turn().add(add(1, 9));
-    assert_eq!(refused, Err(Refused::Fenced));
-    world.store.engine.turn().add(Add { recovery: true, ..add(1, 0) }).unwrap();
-    assert!(world.has(1));
-    world.background.end().await;
+    fixture.metadata.put(lock, Bytes::new(), Expect::Missing).await.unwrap();
+    fixture.pass_long(QUIET_PERIOD).await;
+    assert!(fixture.has(10) && fixture.has(1), "a single check must not drop a ledger");
+    fixture.pass_long(QUIET_PERIOD).await;
+    assert!(!fixture.has(10) && !fixture.has(1));
+    assert!([2, 3, 11, 12, 13].into_iter().all(|ledger| fixture.has(ledger)));
+    assert!(!fixture.ledgers().contains(&10));
+    // The fence of ledger 1 still rejects its writer, but re-replication can store the ledger again.
+    let refused = fixture.store.engine.turn().add(add(1, 9));
+    assert_eq!(refused, Err(WriteRejected::Fenced));
+    fixture.store.engine.turn().add(Add { recovery: true, ..add(1, 0) }).unwrap();
+    assert!(fixture.has(1));
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn a_ledger_that_is_being_copied_here_is_kept_however_long_its_metadata_does_not_name_this_bookie() {
-    let world = World::with(1..2).await;
-    world.place(10, &["bookie-2", "bookie-3"], true).await;
+    let fixture = Fixture::with(1..2).await;
+    fixture.place(10, &["bookie-2", "bookie-3"], true).await;
     for entry in 0..6 {
-        world.store.engine.turn().add(Add { recovery: true, ..add(10, entry) }).unwrap();
-        world.store.flush();
-        world.pass_long(QUIET - INTERVAL).await;
+        fixture.store.engine.turn().add(Add { recovery: true, ..add(10, entry) }).unwrap();
+        fixture.store.flush();
+        fixture.pass_long(QUIET_PERIOD - INTERVAL).await;
     }
-    assert!(world.has(10));
-    world.place(10, &["bookie-2", US], true).await;
-    world.pass_long(2 * QUIET).await;
-    assert!(world.has(10));
-    world.background.end().await;
+    assert!(fixture.has(10));
+    fixture.place(10, &["bookie-2", THIS_BOOKIE], true).await;
+    fixture.pass_long(2 * QUIET_PERIOD).await;
+    assert!(fixture.has(10));
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn while_the_store_answers_with_errors_nothing_is_forgotten() {
-    let world = World::with(1..3).await;
-    world.delete(1).await;
-    world.pass(Duration::from_secs(1)).await;
-    world.delete(2).await;
-    world.metadata.fails.store(true, Ordering::Relaxed);
-    world.pass(INTERVAL + 3 * GRACE).await;
-    assert_eq!(world.ledgers(), [1, 2]);
-    world.metadata.fails.store(false, Ordering::Relaxed);
-    world.pass(GRACE + 3 * RETRY).await;
-    assert_eq!(world.ledgers(), [0; 0]);
-    world.background.end().await;
+    let fixture = Fixture::with(1..3).await;
+    fixture.delete(1).await;
+    fixture.pass(Duration::from_secs(1)).await;
+    fixture.delete(2).await;
+    fixture.metadata.fails.store(true, Ordering::Relaxed);
+    fixture.pass(INTERVAL + 3 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    fixture.metadata.fails.store(false, Ordering::Relaxed);
+    fixture.pass(GRACE + 3 * RETRY).await;
+    assert_eq!(fixture.ledgers(), [0; 0]);
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn an_emptied_store_is_no_proof_of_anything() {
-    let world = World::with(1..3).await;
+    let fixture = Fixture::with(1..3).await;
     let cookie = layout::cookie(&BookieId::new("bookie-1").unwrap());
-    let kept = world.metadata.get(&cookie).await.unwrap().unwrap();
-    world.metadata.delete(&cookie, Expect::Any).await.unwrap();
-    world.delete(1).await;
-    world.delete(2).await;
-    world.pass(INTERVAL + 3 * GRACE).await;
-    assert_eq!(world.ledgers(), [1, 2]);
-    world.metadata.put(&cookie, kept.bytes, Expect::Any).await.unwrap();
-    world.pass(3 * RETRY).await;
-    assert_eq!(world.ledgers(), [0; 0]);
-    world.background.end().await;
+    let kept = fixture.metadata.get(&cookie).await.unwrap().unwrap();
+    fixture.metadata.delete(&cookie, Expect::Any).await.unwrap();
+    fixture.delete(1).await;
+    fixture.delete(2).await;
+    fixture.pass(INTERVAL + 3 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    fixture.metadata.put(&cookie, kept.bytes, Expect::Any).await.unwrap();
+    fixture.pass(3 * RETRY).await;
+    assert_eq!(fixture.ledgers(), [0; 0]);
+    fixture.background.end().await;
 }
 
 #[tokio::test]
 async fn a_burst_of_deletions_too_long_for_the_watch_is_found_at_once_all_the_same() {
-    let world = World::with(1..3001).await;
+    let fixture = Fixture::with(1..3001).await;
     let delete = |ledger| Op::Delete { key: ledger_path(LedgerId(ledger)), expect: Expect::Any };
-    world.metadata.transact((1..=2990).map(delete).collect()).await.unwrap();
-    world.pass(GRACE + 2 * RETRY).await;
-    assert_eq!(world.ledgers(), (2991..=3000).collect::<Vec<_>>());
-    world.background.end().await;
+    fixture.metadata.transact((1..=2990).map(delete).collect()).await.unwrap();
+    fixture.pass(GRACE + 2 * RETRY).await;
+    assert_eq!(fixture.ledgers(), (2991..=3000).collect::<Vec<_>>());
+    fixture.background.end().await;
 }
 
 #[tokio::test]
-async fn what_was_deleted_while_nobody_watched_is_found_by_the_next_sweep() {
-    let world = World::with(1..3).await;
-    // Known here, but never in the metadata store, so that no deletion is told.
-    world.store.engine.turn().fence(LedgerId(7), &[1; 20]).unwrap();
-    world.pass(2 * GRACE).await;
-    assert_eq!(world.ledgers(), [1, 2, 7]);
-    world.pass(INTERVAL).await;
-    assert_eq!(world.ledgers(), [1, 2]);
-    world.background.end().await;
+async fn a_deletion_missed_by_the_watch_is_found_by_the_next_sweep() {
+    let fixture = Fixture::with(1..3).await;
+    // Ledger 7 exists only on the bookie and was never in the metadata store, so the watch reports no
+    // deletion.
+    fixture.store.engine.turn().fence(LedgerId(7), &[1; 20]).unwrap();
+    fixture.pass(2 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2, 7]);
+    fixture.pass(INTERVAL).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    fixture.background.end().await;
 }

@@ -1,4 +1,4 @@
-//! What scrubbing has read and found since the start.
+//! Records how much scrubbing has read, and which damaged entries it has found, since the bookie started.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-/// Damaged entries remembered; more are counted only.
+/// Maximum number of damaged entries that are recorded.
 const DAMAGED_MAX: usize = 10_000;
 
-/// See the module. Every part may be read at any moment.
+/// The counters of scrubbing and the list of damaged entries. Safe to read while scrubbing runs.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     scrubbed_entries: AtomicU64,
@@ -19,16 +19,16 @@ pub(crate) struct Findings {
     damaged: Mutex<BTreeMap<(LedgerId, EntryId), u64>>,
 }
 
-/// What scrubbing has come to since the start.
+/// The scrubbing counters since the bookie started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubCounts {
-    /// Entries whose checksums were verified in the background, over all passes.
+    /// Number of entries whose checksums were verified in the background, summed over all passes.
     pub scrubbed_entries: u64,
-    /// Bytes of their records.
+    /// Total size of the verified entries' records, in bytes.
     pub scrubbed_bytes: u64,
-    /// Passes over all logs that came to their end.
+    /// Number of completed passes over all entry logs.
     pub scrub_passes: u64,
-    /// Live entries found damaged, each counted once.
+    /// Number of distinct live entries found damaged.
     pub damaged_entries: u64,
 }
 
@@ -47,9 +47,10 @@ impl Findings {
         }
     }
 
-    /// Damaged entries and the log that each lies in, ascending; the first ten thousand found.
+    /// Returns the first 10,000 damaged entries found, sorted by ledger id and entry id, each with the id of
+    /// its entry log.
     pub(crate) fn damaged(&self) -> Vec<(LedgerId, EntryId, u64)> {
-        let damaged = self.damaged.lock().expect("nothing panics while holding the damage");
+        let damaged = self.damaged.lock().expect("the damaged entry list lock is not poisoned");
         damaged.iter().map(|((ledger, entry), log)| (*ledger, *entry, *log)).collect()
     }
 
@@ -62,9 +63,9 @@ impl Findings {
         add(&self.scrub_passes, 1);
     }
 
-    /// Notes a damaged entry; whether it was not known yet.
+    /// Records a damaged entry. Returns false if the entry was already recorded or the list is full.
     pub(crate) fn note_damaged(&self, ledger: LedgerId, entry: EntryId, log: u64) -> bool {
-        let mut damaged = self.damaged.lock().expect("nothing panics while holding the damage");
+        let mut damaged = self.damaged.lock().expect("the damaged entry list lock is not poisoned");
         if damaged.len() >= DAMAGED_MAX || damaged.insert((ledger, entry), log) == Some(log) {
             return false;
         }

@@ -1,5 +1,5 @@
-//! Scrubbing: reads every live entry of every log at most once a day, so that damage is found while other copies are
-//! still good. It keeps to its rate.
+//! Scrubbing: reads and verifies every live entry at most once a day, within a rate limit, so that damage is
+//! found while the other replicas are still intact.
 
 mod findings;
 #[cfg(test)]
@@ -14,41 +14,42 @@ use magnetar_common::clock::SharedClock;
 pub(crate) use self::findings::Findings;
 pub(crate) use self::findings::ScrubCounts;
 use crate::engine::Engine;
-use crate::engine::background::{RateLimit, Stop, blocking};
+use crate::engine::background::{RateLimit, StopSignal, blocking};
 use crate::error::FatalError;
 
-/// From the beginning of one pass to that of the next, at least.
-const PASS_EVERY: Duration = Duration::from_secs(24 * 3600);
+/// Minimum time between the starts of two scrub passes.
+const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Before the first pass: after a start the journal is flushed into logs, and the readers' caches are cold.
-const FIRST_AFTER: Duration = Duration::from_secs(300);
+/// Delay before the first scrub pass. Right after startup, the disk is busy flushing the replayed journal and
+/// serving reads with cold caches.
+const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
-/// Read between two looks at the clock.
+/// Maximum number of bytes read between two checks of the rate limit.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// See the module.
+/// The background task that verifies the checksums of stored entries.
 pub(crate) struct Scrubber<T> {
     pub(crate) engine: Arc<Engine<T>>,
     pub(crate) clock: SharedClock,
-    /// At most; 0: nothing is read.
+    /// Maximum number of bytes read per second. 0 disables scrubbing.
     pub(crate) bytes_per_second: u64,
-    pub(crate) stop: Stop,
+    pub(crate) stop: StopSignal,
 }
 
 impl<T: Send + 'static> Scrubber<T> {
-    /// Makes passes until told to stop.
+    /// Runs scrub passes until the task is stopped.
     pub(crate) async fn run(self) {
         if self.bytes_per_second == 0 {
             return;
         }
-        let mut next = self.clock.now() + FIRST_AFTER;
+        let mut next = self.clock.now() + INITIAL_DELAY;
         loop {
             tokio::select! {
                 () = self.clock.sleep(next.saturating_sub(self.clock.now())) => {}
                 () = self.stop.wait() => return,
             }
-            next = self.clock.now() + PASS_EVERY;
-            // It fails only when the runtime ends.
+            next = self.clock.now() + PASS_INTERVAL;
+            // A pass fails only if the runtime is shutting down.
             if self.pass().await.is_err() {
                 return;
             }
@@ -60,17 +61,17 @@ impl<T: Send + 'static> Scrubber<T> {
         let step = pace.step(STEP_BYTES);
         for log in self.engine.log_ids() {
             let mut scrub = blocking(&self.engine, move |engine| engine.begin_scrub(log)).await?;
-            while let Some(mut under_way) = scrub.take() {
+            while let Some(mut job) = scrub.take() {
                 let some = move |engine: &Engine<T>| {
-                    let bytes = engine.scrub_some(&mut under_way, step);
-                    (under_way, bytes)
+                    let bytes = engine.scrub_some(&mut job, step);
+                    (job, bytes)
                 };
                 let (rest, bytes) = blocking(&self.engine, some).await?;
                 if self.stop.requested() {
                     return Ok(());
                 }
                 scrub = (bytes > 0).then_some(rest);
-                pace.took(bytes, &self.stop).await;
+                pace.throttle(bytes, &self.stop).await;
             }
         }
         self.engine.findings.count_scrub_pass();

@@ -1,32 +1,34 @@
-//! The engine's part: verifies the live entries of a log, a stretch at a time.
+//! Implements the engine's side of scrubbing: verifies the live entries of an entry log in small steps.
 
 use crate::engine::Engine;
-use crate::engine::log_index::{Live, LiveParts};
+use crate::engine::log_index::{LiveParts, LiveRange};
 use crate::entry_log::format::ENTRY_HEADER_BYTES;
 
-/// The live entries of one log, on the way from the first to the last.
+/// A cursor over the live entries of one entry log that is being scrubbed.
 pub(crate) struct Scrub(LiveParts);
 
 impl<T: Send + 'static> Engine<T> {
-    /// The logs that are open, oldest first.
+    /// Returns the ids of the open entry logs, oldest first.
     pub(crate) fn log_ids(&self) -> Vec<u64> {
         let mut logs: Vec<u64> = self.lock().logs.keys().copied().collect();
         logs.sort_unstable();
         logs
     }
 
-    /// Begins to verify a log; `None` when it has gone, or its index cannot be read, which is reported. Blocks.
+    /// Starts scrubbing an entry log. Returns `None` if the log has been removed, or logs an error and
+    /// returns `None` if its index is unreadable. Blocks on disk I/O.
     pub(crate) fn begin_scrub(&self, log: u64) -> Option<Scrub> {
         let log = self.lock().logs.get(&log).map(|open| open.log.clone())?;
-        let live = self.live_of(&log);
+        let live = self.live_ranges(&log);
         let live = live.inspect_err(|error| {
-            tracing::error!(log = log.id, %error, "the index of an entry log has become unreadable");
+            tracing::error!(log = log.id, %error, "scrubbing could not read the index of an entry log; skipping that log in this pass");
         });
         Some(Scrub(LiveParts::new(live.ok()?)))
     }
 
-    /// Verifies the next entries, about `bytes_max`, and returns their bytes; 0 at the end. What is damaged is noted in
-    /// [`findings`](Engine::findings). Blocks.
+    /// Verifies about `bytes_max` bytes of entries and returns the number of bytes verified, which is 0 at
+    /// the end of the log. Damaged entries are recorded in [`findings`](Engine::findings). Blocks on disk
+    /// I/O.
     pub(crate) fn scrub_some(&self, scrub: &mut Scrub, bytes_max: usize) -> u64 {
         let (mut entries, mut bytes) = (0, 0);
         while bytes < bytes_max as u64
@@ -40,7 +42,8 @@ impl<T: Send + 'static> Engine<T> {
                 }
                 Err(reason) => {
                     self.note_unreadable(live, &reason.to_string());
-                    // At least the slot was read, and a log full of damage must not escape the rate limit.
+                    // Charge a few bytes for an unreadable entry, so that a badly damaged log is still
+                    // rate-limited.
                     bytes += ENTRY_HEADER_BYTES as u64;
                     entries += 1;
                     live.from.0 += 1;
@@ -51,7 +54,7 @@ impl<T: Send + 'static> Engine<T> {
         bytes
     }
 
-    fn note_unreadable(&self, live: &Live, reason: &str) {
+    fn note_unreadable(&self, live: &LiveRange, reason: &str) {
         let (ledger, entry, log) = (live.ledger, live.from, live.log.id);
         let still_here = {
             let state = self.lock();
@@ -64,7 +67,7 @@ impl<T: Send + 'static> Engine<T> {
                 entry = entry.0,
                 log,
                 reason,
-                "an entry has become unreadable"
+                "scrubbing found an unreadable entry; adding it to the bookie's list of damaged entries"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Every bit flipped and every byte cut once: what is salvaged is true, what is not salvaged is named.
+//! Tests index rebuilding with every single-bit flip and every truncation. Recovered entries must be correct,
+//! and unrecovered byte ranges must be reported.
 
 use std::path::PathBuf;
 
@@ -14,14 +15,14 @@ use crate::testing::{body, content, instance, memory, overwrite};
 
 const DIR: &str = "/ledgers";
 
-struct Written {
+struct TestLog {
     storage: Arc<dyn Storage>,
     path: PathBuf,
     bytes: Vec<u8>,
     entries: Vec<Found>,
 }
 
-fn written(ids: &[(u64, u64)]) -> Written {
+fn written(ids: &[(u64, u64)]) -> TestLog {
     let storage = memory(&[DIR]);
     let entries = ids.iter().map(|(l, e)| (LedgerId(*l), EntryId(*e), body(*l, *e)));
     entry_log::write(&storage, Path::new(DIR), instance(), 5, entries.clone()).unwrap();
@@ -34,16 +35,17 @@ fn written(ids: &[(u64, u64)]) -> Written {
         found
     });
     let entries = entries.collect();
-    Written { storage, path, bytes, entries }
+    TestLog { storage, path, bytes, entries }
 }
 
-impl Written {
+impl TestLog {
     fn salvaged(&self, bytes: &[u8]) -> Salvaged {
         overwrite(&self.storage, &self.path, bytes);
         salvage(&self.storage, &self.path, 5, instance()).unwrap()
     }
 
-    /// Checks that everything salvaged is an entry as it was written; gives the ones that are missing.
+    /// Checks that every recovered entry matches what was written, and returns the entries that were not
+    /// recovered.
     fn missing(&self, salvaged: &Salvaged) -> Vec<&Found> {
         let (_, begins) = salvaged.slots.split_last().unwrap();
         let mut offsets = begins.iter();
@@ -54,7 +56,7 @@ impl Written {
                 assert!(self.entries.iter().any(|found| same(&found)), "{}:{entry}", run.ledger.0);
             }
         }
-        assert_eq!(offsets.next(), None, "one slot an entry, and the end");
+        assert_eq!(offsets.next(), None, "there is one slot per entry, plus the end slot");
         self.entries.iter().filter(|found| !begins.contains(&found.offset)).collect()
     }
 
@@ -100,7 +102,7 @@ fn a_flipped_bit_costs_the_entry_it_hits_and_no_other() {
 fn an_entry_is_saved_between_damaged_ones_without_any_index() {
     let log = written(&IDS);
     for damaged in [vec![0], vec![1, 3], vec![0, 2, 5], vec![4, 5]] {
-        // No footer, and a length that leads far astray.
+        // Remove the footer, and corrupt the length field of each damaged record.
         let mut bad = log.bytes[..log.bytes.len() - FOOTER_BYTES].to_vec();
         for at in &damaged {
             bad[log.entries[*at].offset as usize + 7] ^= 0xff;
@@ -130,7 +132,7 @@ fn a_log_of_garbage_salvages_to_nothing_in_bounded_time() {
     let log = written(&IDS);
     let mut state = 1u64;
     let mut garbage = Vec::new();
-    // Every other word is a length that could be: the worst that a search can meet.
+    // Every other word is a plausible record length, which is the worst case for the search.
     for at in 0..1u32 << 16 {
         state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         let word = if at % 2 == 0 { at } else { (state >> 33) as u32 };
@@ -149,7 +151,7 @@ fn a_log_of_another_bookie_or_number_is_refused() {
     assert!(matches!(salvage(&log.storage, &log.path, 6, instance()), Err(OpenError::Foreign)));
 }
 
-/// A file with pages that the disk cannot read.
+/// A file with a byte range for which reads fail.
 struct BadPages(Vec<u8>, Range<u64>);
 
 impl File for BadPages {

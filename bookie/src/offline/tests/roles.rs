@@ -3,7 +3,7 @@
 use super::*;
 use crate::checkpoint::Checkpoint;
 use crate::entry_log::format::{self, ENTRY_HEADER_BYTES, FOOTER_BYTES, Footer};
-use crate::journal::record::{self, Place, Record};
+use crate::journal::record::{self, Record, RecordPosition};
 use crate::journal::segment;
 use crate::offline::What;
 
@@ -24,7 +24,7 @@ pub(super) enum Role {
     /// Of a file that was made ready for a segment.
     SegmentMark,
     Record {
-        place: Place,
+        place: RecordPosition,
         entry: Option<(u64, u64)>,
         offset: u64,
         last_batch: bool,

@@ -1,4 +1,4 @@
-//! Converts the bookie's values into messages of the control service.
+//! Converts the bookie's internal types into protobuf messages of the control service.
 
 use std::path::Path;
 
@@ -6,24 +6,26 @@ use magnetar_proto_base::ids::EntryId;
 use tonic::Status;
 
 use crate::control_api::{Ledger, LedgerDir, Log};
-use crate::engine::{LedgerFacts, LogFacts, Mode};
+use crate::engine::{LedgerSummary, LogSummary, Mode};
 use crate::metrics::DirGauges;
 
 const PAGE_SIZE: u32 = 1000;
 const PAGE_SIZE_MAX: u32 = 10_000;
 
-/// The beginning and size of a requested page.
+/// Validates a request's page size and page token, and returns the start position and the size of the page.
 pub(super) fn page(size: u32, token: &str) -> Result<(u64, usize), Status> {
     if size > PAGE_SIZE_MAX {
-        let message =
-            format!("page_size is {size}; ask for at most {PAGE_SIZE_MAX}, and follow next_page_token");
+        let message = format!(
+            "page_size is {size}; request at most {PAGE_SIZE_MAX} and use next_page_token to get the \
+                 rest"
+        );
         return Err(Status::invalid_argument(message));
     }
     let from = match token {
         "" => 0,
         token => token.parse().map_err(|_| {
             Status::invalid_argument(
-                "page_token is none that this method gave out; leave it empty to begin anew",
+                "page_token was not returned by this method; leave it empty to start from the first page",
             )
         })?,
     };
@@ -42,7 +44,7 @@ pub(super) fn path(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-pub(super) fn ledger(facts: LedgerFacts) -> Ledger {
+pub(super) fn ledger(facts: LedgerSummary) -> Ledger {
     Ledger {
         ledger_id: facts.ledger.0,
         fenced: facts.fenced,
@@ -54,7 +56,7 @@ pub(super) fn ledger(facts: LedgerFacts) -> Ledger {
     }
 }
 
-pub(super) fn log(facts: LogFacts) -> Log {
+pub(super) fn log(facts: LogSummary) -> Log {
     Log {
         log_id: facts.log,
         dir: path(&facts.dir),
