@@ -97,11 +97,11 @@ impl SteppedBookie {
         encode_request(request, &mut frame);
         frame.advance(size_of::<u32>());
         let call = self.server.call(frame.freeze())?;
-        let answer = self.server.answer(&call);
-        if answer.is_none() {
+        let reply = self.server.reply(&call);
+        if reply.is_none() {
             self.waiting.push((tag, call));
         }
-        answer
+        reply
     }
 
     /// Returns whether any request is waiting for a journal sync.
@@ -113,26 +113,26 @@ impl SteppedBookie {
     /// a failed write or sync, no such response is ever returned; see [`has_failed`](Self::has_failed).
     pub fn sync(&mut self) -> Vec<(u64, Response)> {
         while self.server.engine().step_journal() {}
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         self.waiting.retain(|(tag, call)| {
-            let answer = self.server.answer(call).map(|answer| (*tag, answer));
-            let waits = answer.is_none();
-            answers.extend(answer);
+            let reply = self.server.reply(call).map(|reply| (*tag, reply));
+            let waits = reply.is_none();
+            replies.extend(reply);
             waits
         });
-        answers
+        replies
     }
 
     /// Syncs the journal and, unless the bookie has failed, flushes the write cache to an entry log, writes a
     /// checkpoint and frees journal segments. Returns the responses that were waiting for the sync.
     pub fn flush(&mut self) -> Vec<(u64, Response)> {
-        let answers = self.sync();
+        let replies = self.sync();
         if !self.has_failed()
             && let Err(error) = self.server.engine().flush_now()
         {
             self.server.engine().fail(error);
         }
-        answers
+        replies
     }
 
     /// Returns whether the bookie has had a fatal error, after which a real process would exit.

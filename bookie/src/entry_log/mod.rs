@@ -18,7 +18,7 @@ pub use self::format::FormatError;
 pub(crate) use self::format::Run;
 pub use self::reader::OpenError;
 pub(crate) use self::reader::{Log, Unreadable};
-pub(crate) use self::scan::{Found, Scan, Stretch};
+pub(crate) use self::scan::{Found, Scan, ScanItem};
 pub(crate) use self::window::Window;
 #[cfg(test)]
 pub(crate) use self::writer::write;

@@ -11,7 +11,7 @@ use magnetar_common::storage::Storage;
 
 use super::format::{Run, SLOT_BYTES};
 use super::reader::OpenError;
-use super::scan::{Scan, Stretch};
+use super::scan::{Scan, ScanItem};
 use crate::identity::InstanceId;
 
 /// The index of an entry log, rebuilt from its records.
@@ -48,8 +48,8 @@ pub(crate) fn salvage(
     let mut end = 0;
     while let Some(stretch) = scan.next()? {
         let found = match stretch {
-            Stretch::Entry(found) => found,
-            Stretch::Unreadable(range) => {
+            ScanItem::Entry(found) => found,
+            ScanItem::Unreadable(range) => {
                 unreadable.push(range);
                 continue;
             }

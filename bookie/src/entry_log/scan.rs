@@ -41,7 +41,7 @@ const RESYNC_BUDGET_BYTES: u64 = 4 << 30;
 
 /// The next item found by a scan of an entry log.
 #[derive(Debug)]
-pub(crate) enum Stretch {
+pub(crate) enum ScanItem {
     Entry(Found),
     /// A non-empty byte range that holds no valid record.
     Unreadable(Range<u64>),
@@ -72,7 +72,7 @@ impl Found {
 pub(crate) struct Scan {
     log: u64,
     window: Window,
-    header_whole: bool,
+    header_valid: bool,
     footer: Option<Footer>,
     /// The record offsets stored in the slots, sorted but not validated. Loaded on first use.
     slots: Option<Vec<u64>>,
@@ -105,11 +105,11 @@ impl Scan {
         };
         checked(footer.map(|footer| (footer.instance, footer.log)))?;
         let header = window.view(0, HEADER_BYTES)?.unwrap_or_default();
-        let header_whole = checked(decode_header(&header))?;
+        let header_valid = checked(decode_header(&header))?;
         Ok(Scan {
             log,
             window,
-            header_whole,
+            header_valid,
             // A footer with inconsistent fields is ignored.
             footer: footer.ok().filter(|footer| footer.slots_at().is_some()),
             slots: None,
@@ -120,8 +120,8 @@ impl Scan {
         })
     }
 
-    pub(crate) fn header_whole(&self) -> bool {
-        self.header_whole
+    pub(crate) fn header_valid(&self) -> bool {
+        self.header_valid
     }
 
     /// Returns the log's footer, if it is valid.
@@ -163,7 +163,7 @@ impl Scan {
 
     /// Returns the next entry or unreadable byte range in file order, or `None` at the end of the entries.
     /// Blocks on disk I/O.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Stretch>> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<ScanItem>> {
         if self.at_end(self.offset)? {
             self.end_known = true;
             return Ok(None);
@@ -174,12 +174,12 @@ impl Scan {
         if let Some(found) = self.record_at(self.offset, BODY_BYTES_MAX)? {
             self.offset = found.end();
             self.last = Some(found.id());
-            return Ok(Some(Stretch::Entry(found)));
+            return Ok(Some(ScanItem::Entry(found)));
         }
         let from = self.offset;
         self.offset = self.resync()?;
         assert!(self.offset > from, "a scan must advance past an unreadable record");
-        Ok(Some(Stretch::Unreadable(from..self.offset)))
+        Ok(Some(ScanItem::Unreadable(from..self.offset)))
     }
 
     /// Returns the offset beyond which no record can extend.

@@ -16,7 +16,7 @@ use super::active::{FILL_BYTES, failed_sync, grow_zeros};
 use super::preallocation::PreallocationRequest;
 use super::replay::Replayed;
 use super::segment::{HEADER_BYTES, SegmentHeader, file_name, free_name};
-use super::walk::has_no_trace;
+use super::walk::has_no_records;
 
 /// Maximum number of free files kept for reuse. A flush frees only a few segments at a time, so more files
 /// would waste space.
@@ -311,7 +311,7 @@ impl Files {
         let full = || io::Error::new(io::ErrorKind::StorageFull, NO_SPACE);
         let segment = unused.ok_or_else(full)?;
         let from = self.dir.join(file_name(segment));
-        if !has_no_trace(self.storage.open(&from)?, segment)? {
+        if !has_no_records(self.storage.open(&from)?, segment)? {
             return Err(full());
         }
         let to = {

@@ -158,7 +158,7 @@ fn a_failed_preallocation_behind_the_last_batch_is_a_failure_of_the_journal() {
         if fails {
             disk.fail_nth_sync(1);
         }
-        preallocation.want(PreallocationRequest { instance: instance(), segment: 2, filled: false });
+        preallocation.request(PreallocationRequest { instance: instance(), segment: 2, filled: false });
         queue.stop();
         assert_eq!(writer.run(&mut |tokens| completed.append(tokens)).is_err(), fails);
         assert_eq!(completed, [1]);

@@ -9,7 +9,7 @@ use magnetar_common::storage::Storage;
 use super::damage::Damage;
 use super::files::Segment;
 use super::record::Record;
-use super::walk::{Begin, Seen, SegmentFile, list, walk};
+use super::walk::{SegmentFile, SegmentStatus, WalkEvent, list, walk};
 use crate::identity::InstanceId;
 
 /// The journal position, taken from the checkpoint, at which replay starts.
@@ -75,16 +75,16 @@ pub(crate) fn replay<E: From<ReplayError>>(
         damage: Vec::new(),
     };
     let mut missing_floor = None;
-    walk(&**storage, dir, files, instance, Some(from), &mut |file, seen| match seen {
-        Seen::Record { place, record, .. } => {
+    walk(&**storage, dir, files, instance, Some(from), &mut |file, event| match event {
+        WalkEvent::Record { place, record, .. } => {
             replayed.next_sequence = replayed.next_sequence.max(place.sequence + 1);
             if place.sequence > from.sequence { apply(place.sequence, record) } else { Ok(()) }
         }
-        Seen::Missing => {
+        WalkEvent::Missing => {
             missing_floor = Some(file.id);
             Ok(())
         }
-        seen => Ok(replayed.take(file, seen, from.sequence)?),
+        event => Ok(replayed.take(file, event, from.sequence)?),
     })?;
     let Replayed { next_sequence, live, damage, .. } = &mut replayed;
     match (live.last(), missing_floor) {
@@ -103,11 +103,11 @@ pub(crate) fn replay<E: From<ReplayError>>(
 impl Replayed {
     /// Updates the replay state for a walk event other than a record, such as a segment header or a damaged
     /// range.
-    fn take(&mut self, file: &SegmentFile, seen: Seen, covered: u64) -> Result<(), ReplayError> {
+    fn take(&mut self, file: &SegmentFile, event: WalkEvent, covered: u64) -> Result<(), ReplayError> {
         let segment = file.id;
-        let (offset, (first, last)) = match seen {
-            Seen::Segment(Begin::Live { first, header_whole }) => {
-                if !header_whole {
+        let (offset, (first, last)) = match event {
+            WalkEvent::Segment(SegmentStatus::Live { first, header_valid }) => {
+                if !header_valid {
                     tracing::error!(
                         segment,
                         "the header of a journal segment is damaged; replaying its records anyway"
@@ -116,20 +116,24 @@ impl Replayed {
                 self.live.push(Segment { segment, first_sequence: first });
                 return Ok(());
             }
-            Seen::Segment(Begin::BelowFloor | Begin::NeverBegun | Begin::Free) => {
+            WalkEvent::Segment(
+                SegmentStatus::BelowFloor | SegmentStatus::NeverBegun | SegmentStatus::Free,
+            ) => {
                 // The file keeps its old segment name until it is reused. That name is harmless until then.
                 self.free.push(file.path.clone());
                 return Ok(());
             }
-            Seen::Segment(Begin::Foreign) => return Err(ReplayError::Foreign { segment }),
-            Seen::Segment(Begin::Newer { version }) => return Err(ReplayError::Newer { segment, version }),
-            Seen::Hole(hole) if hole.unknown => {
+            WalkEvent::Segment(SegmentStatus::Foreign) => return Err(ReplayError::Foreign { segment }),
+            WalkEvent::Segment(SegmentStatus::Newer { version }) => {
+                return Err(ReplayError::Newer { segment, version });
+            }
+            WalkEvent::Hole(hole) if hole.unknown => {
                 return Err(ReplayError::UnknownRecord { segment, sequence: hole.missing.0 });
             }
-            Seen::Failed(error) => return Err(error.into()),
-            Seen::Hole(hole) => (hole.offset, hole.missing),
-            Seen::Gap { missing } => (0, missing),
-            Seen::Record { .. } | Seen::Torn { .. } | Seen::Missing => return Ok(()),
+            WalkEvent::Failed(error) => return Err(error.into()),
+            WalkEvent::Hole(hole) => (hole.offset, hole.missing),
+            WalkEvent::Gap { missing } => (0, missing),
+            WalkEvent::Record { .. } | WalkEvent::Torn { .. } | WalkEvent::Missing => return Ok(()),
         };
         self.next_sequence = self.next_sequence.max(last + 1);
         if last > covered {

@@ -1,4 +1,4 @@
-//! The journal and its replay over files that are cut, damaged and recycled.
+//! Tests writing and replaying the journal with truncated, damaged and recycled files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ fn replayed(
     Ok((end, records))
 }
 
-/// A journal whose batches the test decides.
+/// A running journal whose batch boundaries the test controls.
 struct Running {
     journal: Journal<u64>,
     done: mpsc::Receiver<u64>,
@@ -55,7 +55,7 @@ impl Running {
         Running { journal, done }
     }
 
-    /// One batch, durable when this returns.
+    /// Writes `records` as one batch and waits until the batch is durable.
     fn batch(&self, records: Vec<Record>) {
         let sequence = self.journal.queue.push(Submission { records, token: Some(0) });
         self.done.recv().unwrap();
@@ -72,7 +72,7 @@ fn numbered(range: impl IntoIterator<Item = u64>) -> Vec<(u64, Record)> {
 }
 
 #[test]
-fn what_was_submitted_is_replayed_in_order_over_many_segments() {
+fn submitted_records_are_replayed_in_order_across_segments() {
     let storage = memory(&[DIR]);
     let running = Running::start(&storage, NOTHING, 1024);
     running.batches(1..=40);
@@ -126,7 +126,7 @@ fn a_cut_tail_stays_cut_after_the_journal_went_on() {
     running.batches(1..=2);
     running.batch(vec![record(3), record(4), record(5)]);
     running.journal.stop();
-    // The middle of the last batch did not reach the disk, its end did.
+    // Simulate a torn write: the end of the last batch reached the disk, but its middle did not.
     let path = dir().join(file_name(1));
     let mut bytes = content(&storage, &path);
     let at = HEADER_BYTES + record(1).encoded_len() + record(2).encoded_len() + record(3).encoded_len();
@@ -215,9 +215,9 @@ fn a_missing_segment_is_reported() {
     storage.remove(&dir().join(file_name(segments[1]))).unwrap();
     let (end, records) = replayed(&storage, NOTHING).unwrap();
     let [Damage { segment, first, end, .. }] = end.damage[..] else { panic!("{:?}", end.damage) };
-    assert_eq!(segment, segments[0], "behind its end");
+    assert_eq!(segment, segments[0], "the damage is reported at the end of the preceding segment");
     assert_eq!(records, numbered((1..first).chain(end..=10)));
-    // The checkpoint still covers what stood there, or does not.
+    // The missing segment counts as damage only if the checkpoint does not cover its records.
     let from = |sequence| ReplayFrom { floor: Some(segments[1]), sequence };
     assert_eq!(replayed(&storage, from(end - 1)).unwrap().0.damage, []);
     assert_eq!(replayed(&storage, from(1)).unwrap().0.damage.len(), 1);
@@ -232,10 +232,10 @@ fn a_journal_that_is_gone_is_reported() {
     assert!(damage[0].to_string().contains("unknown number"));
 }
 
-/// Replay once took the rest of a batch for torn when a later batch proved that the damaged part had been durable, and
-/// lost records that could be read.
+/// If a later batch proves that a damaged batch had been durable, the readable records of the damaged batch
+/// must be replayed instead of being dropped as a torn tail.
 #[test]
-fn what_can_be_read_of_a_damaged_batch_is_replayed() {
+fn the_readable_records_of_a_damaged_batch_are_replayed() {
     let storage = memory(&[DIR]);
     let running = Running::start(&storage, NOTHING, 1 << 20);
     running.batch(vec![record(1), record(2), record(3), record(4)]);
@@ -248,7 +248,7 @@ fn what_can_be_read_of_a_damaged_batch_is_replayed() {
     let (end, records) = replayed(&storage, NOTHING).unwrap();
     assert_eq!(records, numbered([1, 3, 4, 5]));
     assert_eq!(end.damage.len(), 1);
-    // Also when the checkpoint covers a part of what is missing.
+    // The same holds when the checkpoint covers some of the missing records.
     let (end, records) = replayed(&storage, ReplayFrom { floor: Some(1), sequence: 1 }).unwrap();
     assert_eq!((records, end.damage.len()), (numbered([3, 4, 5]), 1));
     let (end, records) = replayed(&storage, ReplayFrom { floor: Some(1), sequence: 2 }).unwrap();
@@ -307,8 +307,9 @@ fn random_bytes_as_a_journal_never_panic() {
     }
 }
 
-/// A segment of three batches of one record each, as earlier versions left it, which wrote several batches at once: the
-/// second one did not reach the disk, and the third one says that everything before `durable_before` had been durable.
+/// Builds a segment as written by releases that wrote several batches concurrently. It has three batches of
+/// one record each. The second batch did not reach the disk, and the third states that all records before
+/// `durable_before` were durable.
 fn segment_with_a_hole(durable_before: u64) -> Arc<dyn Storage> {
     let storage = MemoryStorage::new();
     storage.create_dir_all(dir()).unwrap();
@@ -347,14 +348,14 @@ fn records_of_many_submitters_are_replayed_in_order_from_every_device() {
         let dir = tempfile::tempdir().unwrap();
         let storage: Arc<dyn Storage> = Arc::new(RealStorage);
         let mut expected = Vec::new();
-        for life in 0..2 {
+        for run in 0..2 {
             let mut records = Vec::new();
             let replayed = replay(&storage, dir.path(), instance(), NOTHING, &mut |_, record| {
                 records.push(record);
                 Ok::<(), ReplayError>(())
             })
             .unwrap();
-            assert!(records == expected, "{device}, life {life}");
+            assert!(records == expected, "{device}, run {run}");
             let (send, done) = mpsc::channel();
             let hooks = Hooks {
                 complete: Box::new(move |tokens| tokens.drain(..).for_each(|token| _ = send.send(token))),

@@ -1,12 +1,15 @@
-//! Reads a journal front to back, past damage: every whole record, every hole between them, and where it ends. The start
-//! replays by it, and the offline tools tell what is in a journal: what is rot to one is rot to the other.
+//! Walks the journal from start to end, continuing past damage, and reports every valid record, every hole
+//! between records, and the end of the journal. Startup replay and the offline tools both use this module, so
+//! they agree on what counts as damage.
 //!
-//! What ends a segment, and what does not:
-//! - the next segment's header names its first sequence: records of this one stop right before it;
-//! - in the last segment an unreadable record ends the journal (a torn tail: it was never durable, so never
-//!   acknowledged), unless a valid record written *after it had become durable* follows: then it has rotted;
-//! - zeros up to the next multiple of 4096 are padding between batches;
-//! - a missing or unreadable stretch that the checkpoint covers is no loss.
+//! These rules determine where a segment ends:
+//! - The next segment's header holds its first sequence number, and this segment's records end just before
+//!   that number.
+//! - In the last segment, an unreadable record ends the journal. It is a torn tail, which was never durable
+//!   and so never acknowledged. The exception is when a later valid record was written *after the unreadable
+//!   record had become durable*, which proves corruption.
+//! - Zeros up to the next multiple of 4096 bytes are padding between batches.
+//! - Missing or unreadable records that the checkpoint covers are not data loss.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,29 +24,30 @@ use super::replay::ReplayFrom;
 use super::segment::{HEADER_BYTES, HeaderError, SegmentHeader, file_name, parse_file_name, parse_free_name};
 use crate::identity::InstanceId;
 
-/// A file of the journal directory.
+/// A segment file or a free file in the journal directory.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentFile {
-    /// The segment's id or, of a free file, its number.
+    /// The segment id, or the file number if this is a free file.
     pub(crate) id: u64,
-    /// Its name says that it is free.
+    /// Whether the file has the name of a free file.
     pub(crate) is_free: bool,
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
 }
 
-/// What a segment's header turned out to be.
-pub(crate) enum Begin {
-    /// `first` is its first sequence, by the header or, where that is damaged, by the first whole record.
+/// The status of a journal file, as determined from its name and header.
+pub(crate) enum SegmentStatus {
+    /// The segment is in use. `first` is its first sequence number, taken from the header or, if the header
+    /// is damaged, from the first valid record.
     Live {
         first: u64,
-        header_whole: bool,
+        header_valid: bool,
     },
-    /// Below the checkpoint's floor: nothing in it matters.
+    /// The segment is below the checkpoint's floor, so none of its records is needed.
     BelowFloor,
-    /// Its header never became durable, and it holds no record.
+    /// The segment's header never became durable, and the file holds no record.
     NeverBegun,
-    /// It waits to be written again, or was made ready for a segment that has not begun.
+    /// The file is waiting to be recycled, or was preallocated for a segment that has not been started.
     Free,
     Foreign,
     Newer {
@@ -51,46 +55,48 @@ pub(crate) enum Begin {
     },
 }
 
-/// Records that are missing between two places of a segment.
+/// A range of missing or unreadable records within a segment.
 pub(crate) struct Hole {
     pub(crate) offset: u64,
-    /// Where reading goes on.
+    /// The file offset at which reading resumes.
     pub(crate) end: u64,
-    /// First and last missing sequence.
+    /// The first and last missing sequence numbers.
     pub(crate) missing: (u64, u64),
-    /// The checkpoint covers all that is missing.
+    /// Whether the checkpoint covers all the missing records.
     pub(crate) covered: bool,
-    /// The record's bytes, damaged, when it is one record that is missing.
+    /// The damaged bytes, if exactly one record is missing.
     pub(crate) damaged: Option<Bytes>,
-    /// It is one whole record of a kind that this program does not understand.
+    /// Whether the hole is a single intact record of a type that this program does not support.
     pub(crate) unknown: bool,
 }
 
-/// What comes next.
-pub(crate) enum Seen {
-    Segment(Begin),
+/// An event reported during a walk of the journal.
+pub(crate) enum WalkEvent {
+    Segment(SegmentStatus),
     Record {
         place: RecordPosition,
         record: Record,
         bytes: u64,
     },
     Hole(Hole),
-    /// The journal's last batch, which never became durable, from `offset` on; `behind` of its records are whole.
+    /// The journal ends at `offset` in a batch that never became durable. `behind` is the number of valid
+    /// records of that batch after the offset.
     Torn {
         offset: u64,
         sequence: u64,
         behind: u64,
     },
-    /// First and last of the sequences that neither this segment nor the one before holds.
+    /// The records from the first to the last sequence number in `missing` are in neither this segment nor
+    /// the previous one.
     Gap {
         missing: (u64, u64),
     },
-    /// The segment that the checkpoint names as the lowest one needed is not there.
+    /// The oldest segment that the checkpoint needs does not exist.
     Missing,
     Failed(io::Error),
 }
 
-/// The files of a journal directory: the free ones, then the segments, both ascending.
+/// Lists the segment files and free files in the journal directory.
 pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<SegmentFile>> {
     let mut files = Vec::new();
     for name in storage.list(dir)? {
@@ -100,60 +106,65 @@ pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<SegmentF
             (None, Some(segment)) => (false, segment),
             (None, None) => continue,
         };
-        // A segment that cannot be opened is reported when it is read.
+        // A segment that cannot be opened is reported later, when it is read.
         let bytes = storage.open(&path).and_then(|file| file.len()).unwrap_or(0);
         files.push(SegmentFile { id, is_free, path, bytes });
     }
     Ok(files)
 }
 
-/// Walks through `files`, which [`list`] found in `dir`, until `see` fails. Without `from` every segment counts.
+/// Walks `files`, as returned by [`list`] for `dir`, and passes each event to `visit`. Stops at the first error
+/// from `visit`. If `from` is `None`, every segment is read.
 pub(crate) fn walk<E>(
     storage: &dyn Storage,
     dir: &Path,
     files: Vec<SegmentFile>,
     instance: InstanceId,
     from: Option<ReplayFrom>,
-    see: &mut dyn FnMut(&SegmentFile, Seen) -> Result<(), E>,
+    visit: &mut dyn FnMut(&SegmentFile, WalkEvent) -> Result<(), E>,
 ) -> Result<(), E> {
     let floor = from.and_then(|from| from.floor);
     let covered = from.map_or(0, |from| from.sequence);
     if let Some(id) = floor.filter(|floor| !files.iter().any(|file| !file.is_free && file.id == *floor)) {
-        see(&SegmentFile { id, is_free: false, path: dir.join(file_name(id)), bytes: 0 }, Seen::Missing)?;
+        visit(
+            &SegmentFile { id, is_free: false, path: dir.join(file_name(id)), bytes: 0 },
+            WalkEvent::Missing,
+        )?;
     }
     let mut live: Vec<Live> = Vec::new();
     for file in files {
         let begun = match floor {
-            _ if file.is_free => Ok((Begin::Free, None)),
-            Some(floor) if file.id < floor => Ok((Begin::BelowFloor, None)),
+            _ if file.is_free => Ok((SegmentStatus::Free, None)),
+            Some(floor) if file.id < floor => Ok((SegmentStatus::BelowFloor, None)),
             _ => begin(storage, &file, instance),
         };
         let (begin, handle) = match begun {
             Ok(begun) => begun,
             Err(error) => {
-                see(&file, Seen::Failed(error))?;
+                visit(&file, WalkEvent::Failed(error))?;
                 continue;
             }
         };
-        if let (Begin::Live { first, .. }, Some(handle)) = (&begin, handle) {
+        if let (SegmentStatus::Live { first, .. }, Some(handle)) = (&begin, handle) {
             if let Some(before) = live.last_mut() {
                 before.next_first = Some(*first);
             }
             live.push(Live { file: file.clone(), handle, first: *first, next_first: None, covered });
         }
-        see(&file, Seen::Segment(begin))?;
+        visit(&file, WalkEvent::Segment(begin))?;
     }
     let mut expected = from.map(|from| from.sequence + 1);
     for segment in &live {
         if let Some(expected) = expected.filter(|expected| segment.first > *expected) {
-            see(&segment.file, Seen::Gap { missing: (expected, segment.first - 1) })?;
+            visit(&segment.file, WalkEvent::Gap { missing: (expected, segment.first - 1) })?;
         }
-        let end = match segment.walk(see) {
+        let end = match segment.walk(visit) {
             Ok(end) => end,
-            Err(Stop::Told(error)) => return Err(error),
-            Err(Stop::Io(error)) => {
-                see(&segment.file, Seen::Failed(error))?;
-                // What it held is not known: no gap is to be reported on top.
+            Err(WalkError::Visitor(error)) => return Err(error),
+            Err(WalkError::Io(error)) => {
+                visit(&segment.file, WalkEvent::Failed(error))?;
+                // The segment's content is unknown and its failure has been reported, so do not also report a
+                // gap.
                 segment.next_first.unwrap_or(segment.first)
             }
         };
@@ -162,45 +173,46 @@ pub(crate) fn walk<E>(
     Ok(())
 }
 
-/// Reads a segment's header.
+/// Reads a segment's header and returns the segment's status with the open file.
 fn begin(
     storage: &dyn Storage,
     file: &SegmentFile,
     instance: InstanceId,
-) -> io::Result<(Begin, Option<Arc<dyn File>>)> {
+) -> io::Result<(SegmentStatus, Option<Arc<dyn File>>)> {
     let handle = open(storage, &file.path)?;
     let mut bytes = AlignedBuffer::default();
     bytes.resize_stale((ALIGNMENT as u64).min(handle.len()?) as usize);
     handle.read_exact_at(&mut bytes, 0)?;
     bytes.truncate(HEADER_BYTES);
     let begin = match SegmentHeader::decode(&bytes) {
-        Ok(header) if header.instance != instance => Begin::Foreign,
+        Ok(header) if header.instance != instance => SegmentStatus::Foreign,
         Ok(header) if header.segment == file.id => {
-            Begin::Live { first: header.first_sequence, header_whole: true }
+            SegmentStatus::Live { first: header.first_sequence, header_valid: true }
         }
-        Err(HeaderError::Newer { version }) => Begin::Newer { version },
-        Err(HeaderError::Damaged) if SegmentHeader::is_mark(&bytes, instance, file.id) => Begin::Free,
-        // A recycled or new file whose header did not become durable, or a header that has rotted: records say themselves
-        // which segment they are of.
+        Err(HeaderError::Newer { version }) => SegmentStatus::Newer { version },
+        Err(HeaderError::Damaged) if SegmentHeader::is_mark(&bytes, instance, file.id) => SegmentStatus::Free,
+        // Either the header of a new or recycled file never became durable, or the header is corrupt. Each
+        // record carries its segment id, so search for a record of this segment.
         Ok(_) | Err(HeaderError::Damaged) => match first_record(handle.clone(), file.id)? {
-            Some(first) => Begin::Live { first, header_whole: false },
-            None => Begin::NeverBegun,
+            Some(first) => SegmentStatus::Live { first, header_valid: false },
+            None => SegmentStatus::NeverBegun,
         },
     };
     Ok((begin, Some(handle)))
 }
 
-/// Opens a segment's file to be read in whole blocks: past the page cache, unless it is empty or ends within a block.
+/// Opens a segment file for reading in whole blocks. Uses direct I/O unless the file is empty or its length
+/// is not a multiple of the block size.
 fn open(storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
     let file = storage.open(path)?;
     let bytes = file.len()?;
     let is_blocks = bytes > 0 && bytes.is_multiple_of(ALIGNMENT as u64);
-    // A file system that refuses gives the same bytes through the page cache.
+    // If the file system does not support direct I/O, fall back to buffered reads.
     let direct = if is_blocks { storage.open_direct(path).ok() } else { None };
     Ok(direct.unwrap_or(file))
 }
 
-/// The sequence of the first whole record of `segment`, anywhere in the file.
+/// Returns the sequence number of the first valid record of `segment` anywhere in the file.
 fn first_record(handle: Arc<dyn File>, segment: u64) -> io::Result<Option<u64>> {
     let mut reader = Reader::new(handle)?;
     loop {
@@ -214,62 +226,67 @@ fn first_record(handle: Arc<dyn File>, segment: u64) -> io::Result<Option<u64>> 
     }
 }
 
-/// Whether a segment's file holds nothing that could be a record of it, whole or damaged.
-pub(super) fn has_no_trace(file: Arc<dyn File>, segment: u64) -> io::Result<bool> {
+/// Returns whether the file contains nothing that could be a record of `segment`, valid or damaged.
+pub(super) fn has_no_records(file: Arc<dyn File>, segment: u64) -> io::Result<bool> {
     let mut reader = Reader::new(file)?;
     let first = reader.peek()?;
     let is_ours = matches!(first, Ok((place, _, _)) if place.segment == segment);
     Ok(!is_ours && !reader.seek_candidate(segment)?)
 }
 
-/// Why a walk ends early.
-enum Stop<E> {
+/// The reason why the walk of a segment ended early.
+enum WalkError<E> {
     Io(io::Error),
-    /// The error of the function that is told what is seen.
-    Told(E),
+    /// The visitor callback returned this error.
+    Visitor(E),
 }
 
-impl<E> From<io::Error> for Stop<E> {
+impl<E> From<io::Error> for WalkError<E> {
     fn from(error: io::Error) -> Self {
-        Stop::Io(error)
+        WalkError::Io(error)
     }
 }
 
-/// A segment that has begun.
+/// A segment that has been started and whose records are read.
 struct Live {
     file: SegmentFile,
     handle: Arc<dyn File>,
     first: u64,
-    /// The first sequence of the segment after it.
+    /// The first sequence number of the next segment, if there is one.
     next_first: Option<u64>,
-    /// The checkpoint covers everything up to this sequence.
+    /// The last sequence number that the checkpoint covers.
     covered: u64,
 }
 
-/// What follows an unreadable place.
+/// The result of searching for a valid record after an unreadable one.
 enum Resume {
-    /// The next whole record; everything before it had been durable, or is covered.
+    /// Reading resumes at this valid record. All records before it had been durable or are covered by the
+    /// checkpoint.
     At { offset: u64, sequence: u64 },
-    /// The journal ends at the unreadable place, in a batch that was never durable.
+    /// The journal ends at the unreadable record, which belongs to a batch that never became durable.
     Torn { behind: u64 },
-    /// No whole record follows in this segment.
+    /// No valid record follows in this segment.
     Nothing,
 }
 
 impl Live {
-    /// Returns the sequence after the last one of the segment, read or missing.
-    fn walk<E>(&self, see: &mut dyn FnMut(&SegmentFile, Seen) -> Result<(), E>) -> Result<u64, Stop<E>> {
-        let mut see = |seen| see(&self.file, seen).map_err(Stop::Told);
+    /// Reports the segment's records and holes to `visit`. Returns the sequence number that follows the
+    /// segment's last record, whether that record was read or is missing.
+    fn walk<E>(
+        &self,
+        visit: &mut dyn FnMut(&SegmentFile, WalkEvent) -> Result<(), E>,
+    ) -> Result<u64, WalkError<E>> {
+        let mut visit = |event| visit(&self.file, event).map_err(WalkError::Visitor);
         let mut expected = self.first;
         let mut reader = Reader::new(self.handle.clone())?;
-        // Where the padding right before the current offset began.
+        // `padded_from` is the start of any padding that immediately precedes the current offset.
         let mut padded_from = None;
         while self.next_first.is_none_or(|next| expected < next) {
             let offset = reader.offset();
             match reader.peek()? {
                 Ok((place, record, bytes)) if self.is_at(place, expected) => {
                     reader.skip(bytes);
-                    see(Seen::Record { place, record, bytes: bytes as u64 })?;
+                    visit(WalkEvent::Record { place, record, bytes: bytes as u64 })?;
                     expected += 1;
                     padded_from = None;
                     continue;
@@ -286,7 +303,7 @@ impl Live {
                         reader.skip(bytes);
                         let (end, missing) = (offset + bytes as u64, (expected, expected));
                         let covered = expected <= self.covered;
-                        see(Seen::Hole(Hole {
+                        visit(WalkEvent::Hole(Hole {
                             offset,
                             end,
                             missing,
@@ -305,18 +322,18 @@ impl Live {
                 (Resume::At { offset, sequence }, _) => (offset, sequence),
                 (Resume::Nothing, Some(next)) => (end_of(&head, offset, self.file.bytes), next),
                 (Resume::Torn { behind }, _) => {
-                    see(Seen::Torn { offset, sequence: expected, behind })?;
+                    visit(WalkEvent::Torn { offset, sequence: expected, behind })?;
                     break;
                 }
                 (Resume::Nothing, None) => {
                     if looks_written(&head, self.file.id, expected) {
-                        see(Seen::Torn { offset, sequence: expected, behind: 0 })?;
+                        visit(WalkEvent::Torn { offset, sequence: expected, behind: 0 })?;
                     }
                     break;
                 }
             };
             if sequence > expected {
-                // What looked like padding was the missing records, turned to zeros.
+                // The zeros that were skipped as padding are actually the missing records.
                 let offset = padded_from.take().filter(|_| end == offset).unwrap_or(offset);
                 let missing = (expected, sequence - 1);
                 let is_one = sequence - expected == 1
@@ -324,7 +341,7 @@ impl Live {
                 reader.seek(offset);
                 let damaged = is_one.then(|| reader.peek_bytes((end - offset) as usize)).transpose()?;
                 let covered = missing.1 <= self.covered;
-                see(Seen::Hole(Hole { offset, end, missing, covered, damaged, unknown: false }))?;
+                visit(WalkEvent::Hole(Hole { offset, end, missing, covered, damaged, unknown: false }))?;
             }
             reader.seek(end);
             expected = sequence;
@@ -336,9 +353,9 @@ impl Live {
         place.segment == self.file.id && place.sequence == sequence
     }
 
-    /// Looks for the record to go on with behind an unreadable place where `expected` should stand.
+    /// Searches for the record at which to resume, after unreadable bytes where record `expected` should be.
     fn resume(&self, reader: &mut Reader, expected: u64) -> io::Result<Resume> {
-        // What the checkpoint covers is no loss.
+        // Records that the checkpoint covers do not count as missing.
         let missing = expected.max(self.covered + 1);
         let (mut first, mut behind) = (None, 0);
         loop {
@@ -352,11 +369,13 @@ impl Live {
                     return Ok(Resume::At { offset, sequence });
                 }
                 let (offset, sequence) = *first.get_or_insert((offset, sequence));
-                // A segment after this one, or a later batch in it, was begun only when all before was durable.
+                // A later segment or batch is started only after all earlier records are durable, so the
+                // unreadable record is corrupt rather than torn.
                 if self.next_first.is_some() || place.durable_before() > missing {
                     return Ok(Resume::At { offset, sequence });
                 }
-                // Perhaps torn together with `expected`. Records written later may still follow.
+                // This record may belong to the same torn batch as `expected`. Keep searching, because a
+                // later batch may follow.
                 behind += 1;
                 reader.skip(bytes);
             }
@@ -368,17 +387,19 @@ impl Live {
     }
 }
 
-/// Where the record with this header says it ends, as far as the file goes.
+/// Returns the end offset of the record with header `head`, according to its length field but capped at the
+/// end of the file.
 fn end_of(head: &[u8], offset: u64, file_bytes: u64) -> u64 {
     let end = Header::peek(head).map(|header| offset + (record::HEADER_BYTES + header.len) as u64);
     end.filter(|end| *end <= file_bytes).unwrap_or(file_bytes.max(offset))
 }
 
-/// Whether bytes are what is left of a record of this place, rather than what the file held before.
+/// Returns whether `head` looks like the remains of the record with this segment id and sequence number,
+/// rather than the file's previous content.
 fn looks_written(head: &[u8], segment: u64, sequence: u64) -> bool {
     match Header::peek(head) {
         Some(header) => header.place.segment == segment || header.place.sequence == sequence,
-        // The file ends within a record's header.
+        // The file ends in the middle of a record header.
         None => head.iter().any(|byte| *byte != 0),
     }
 }

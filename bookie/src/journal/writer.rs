@@ -1,8 +1,10 @@
-//! The journal's writer: takes what is queued, writes it durably, completes its tokens; again.
+//! The journal writer, which repeatedly takes a batch from the queue, writes it durably and completes its
+//! tokens.
 //!
-//! There is no timer: while a batch is written, the next one forms in the queue. The first failed write or sync ends the
-//! journal. Nothing is retried, because after a failed sync the kernel may have dropped the pages that it could not write.
-//! A full disk is noticed before a batch is written, and the writer waits for space: clients get their answers late.
+//! Batching needs no timer, because the next batch accumulates in the queue while the current batch is
+//! written. The first failed write or sync stops the journal permanently. Nothing is retried, because after a
+//! failed sync the kernel may have discarded the pages that it could not write. A full disk is detected
+//! before the batch is written. The writer then waits for space, which delays the responses to clients.
 
 use std::io;
 use std::sync::Arc;
@@ -20,38 +22,39 @@ use super::segment::SegmentHeader;
 use crate::identity::InstanceId;
 use crate::metrics::Metrics;
 
-/// A batch buffer that grew beyond this (one huge submission) is given back to the allocator.
+/// Maximum capacity of the batch buffer that is kept for reuse. A buffer that a very large submission has
+/// grown beyond this is freed.
 const BUFFER_KEEP_BYTES: usize = 8 << 20;
 
-/// Between two looks whether a full disk has space again.
-const SPACE_PAUSE: Duration = Duration::from_millis(100);
+/// Interval between retries while the journal disk is full.
+const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Gets the tokens of a durable batch, and leaves the vector empty.
+/// A callback that receives the tokens of a durable batch and drains the vector.
 type CompleteRef<'a, T> = &'a mut dyn FnMut(&mut Vec<T>);
 
 pub(super) struct Writer<T> {
     queue: Arc<Queue<T>>,
     files: Arc<Files>,
     preallocation: Arc<Preallocation>,
-    /// The next segment's file was asked for.
+    /// Whether the next segment's file has been requested.
     preallocating: bool,
     device: Device,
     instance: InstanceId,
-    /// A full disk is waited for; otherwise it is a failure.
+    /// Whether the writer waits for space when the disk is full. If not, a full disk is a fatal error.
     waits_for_space: bool,
-    /// `None` until the first segment has begun.
+    /// The segment being written, or `None` before the first segment is started.
     active: Option<ActiveSegment>,
-    /// The segment to begin next.
+    /// The id of the next segment to start.
     next_segment: u64,
-    /// Everything before it is durable.
+    /// The sequence number of the next record to write. Between batches, all earlier records are durable.
     next_sequence: u64,
-    /// Memory for the next batch.
+    /// The reusable buffer in which each batch is encoded.
     buffer: AlignedBuffer,
     metrics: Arc<Metrics>,
 }
 
 impl<T> Writer<T> {
-    /// Goes on behind what is durable in `queue`, with a new segment.
+    /// Creates a writer that continues after the last durable record of `queue`, in a new segment.
     pub(super) fn new(
         queue: Arc<Queue<T>>,
         files: Arc<Files>,
@@ -77,22 +80,22 @@ impl<T> Writer<T> {
         }
     }
 
-    /// From now on the writer waits for space on a full disk, which blocks its thread.
+    /// Makes the writer block its thread until space is available when the disk is full, instead of failing.
     pub(super) fn wait_for_space(&mut self) {
         self.waits_for_space = true;
     }
 
-    /// Writes until the queue is stopped and drained, or a write fails.
+    /// Writes batches until the queue is stopped and drained, or until a write fails.
     pub(super) fn run(&mut self, complete: CompleteRef<'_, T>) -> io::Result<()> {
         let mut batch = Vec::new();
         while self.queue.take(&mut batch) {
             self.write(&mut batch, complete)?;
         }
-        // A failed preallocation is a failure also when no batch comes that would notice it.
+        // Report a failed preallocation even if no further batch arrives to detect it.
         self.preallocation.take().map(drop)
     }
 
-    /// Makes durable what is queued now, at most a batch; false when nothing is.
+    /// Writes and syncs at most one batch of queued records. Returns false if nothing is queued.
     pub(super) fn step(&mut self, complete: CompleteRef<'_, T>) -> io::Result<bool> {
         let mut batch = Vec::new();
         let queued = self.queue.try_take(&mut batch);
@@ -105,7 +108,11 @@ impl<T> Writer<T> {
     fn write(&mut self, batch: &mut Vec<Submission<T>>, complete: CompleteRef<'_, T>) -> io::Result<()> {
         let size: usize = batch.iter().flat_map(|s| &s.records).map(|r| r.encoded_len()).sum();
         let first = self.next_sequence;
-        assert_eq!(self.queue.durable() + 1, first, "everything before a batch is durable");
+        assert_eq!(
+            self.queue.durable() + 1,
+            first,
+            "all earlier records must be durable before a batch is written"
+        );
         if size > 0 {
             self.write_records(batch, size)?;
             self.preallocate(size as u64)?;
@@ -117,7 +124,7 @@ impl<T> Writer<T> {
         Ok(())
     }
 
-    /// Writes the records of a batch, `size` bytes, durably.
+    /// Durably writes the records of a batch, whose encoded size is `size` bytes.
     fn write_records(&mut self, batch: &[Submission<T>], size: usize) -> io::Result<()> {
         let length = if self.device.is_direct() { size.next_multiple_of(ALIGNMENT) } else { size };
         let records: u64 = batch.iter().map(|s| s.records.len() as u64).sum();
@@ -125,8 +132,8 @@ impl<T> Writer<T> {
             self.with_space(Self::begin_segment)?;
         }
         let since = self.metrics.now();
-        let (file, offset) = self.with_space(|this| this.make_room(length as u64)).inspect_err(|_| {
-            // Making room includes a sync, and its failure ends the journal like any other.
+        let (file, offset) = self.with_space(|this| this.reserve_batch(length as u64)).inspect_err(|_| {
+            // Preparing the blocks includes a sync, so its failure is counted as a failed journal sync.
             self.metrics.journal.synced(records, 0, self.metrics.now() - since, false);
         })?;
         let mut bytes = std::mem::take(&mut self.buffer);
@@ -137,7 +144,11 @@ impl<T> Writer<T> {
             bytes.pad();
             self.queue.add_padding_bytes((length - size) as u64);
         }
-        assert_eq!(bytes.len(), length, "a batch has the room that was made for it");
+        assert_eq!(
+            bytes.len(),
+            length,
+            "an encoded batch must have exactly the length that was reserved for it"
+        );
         let since = self.metrics.now();
         let written = self.device.write(&*file, &bytes, offset);
         let ended = self.metrics.now();
@@ -159,7 +170,8 @@ impl<T> Writer<T> {
         }
     }
 
-    /// Does what needs space, as soon as there is some.
+    /// Runs `act`. If the writer is set to wait for space, retries `act` for as long as it fails because the
+    /// disk is full.
     fn with_space<R>(&mut self, mut act: impl FnMut(&mut Self) -> io::Result<R>) -> io::Result<R> {
         let mut waited = false;
         loop {
@@ -173,18 +185,18 @@ impl<T> Writer<T> {
                 }
             };
             if !std::mem::replace(&mut waited, true) {
-                tracing::error!(%error, "the journal waits for space: free some on its disk, and the bookie goes on by itself");
+                tracing::error!(%error, "journal disk is full; writes wait until space is freed and then resume automatically");
                 self.queue.set_short_of_space(true);
             }
-            if !self.queue.linger(SPACE_PAUSE) {
+            if !self.queue.linger(SPACE_RETRY_INTERVAL) {
                 return Err(error);
             }
         }
     }
 
-    /// The place of a batch of `bytes`. A segment that cannot grow on a full disk ends here if there is a file for the next
-    /// one.
-    fn make_room(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
+    /// Reserves space for a batch of `bytes`, and returns the file and offset. If the active segment cannot
+    /// grow because the disk is full, switches to the next segment, which may have reserved space.
+    fn reserve_batch(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
         match self.active().advance(bytes) {
             Err(error) if self.waits_for_space && is_full(&error) && !self.active().is_empty() => {
                 self.begin_segment()?;
@@ -194,12 +206,12 @@ impl<T> Writer<T> {
         }
     }
 
-    /// Has the next segment's file made once this one is half full: a young journal is small on disk. A failure there ends
-    /// the journal.
+    /// Requests the next segment's file once the active segment is half full, which keeps a new journal small
+    /// on disk. A preallocation failure is fatal for the journal.
     fn preallocate(&mut self, batch_bytes: u64) -> io::Result<()> {
         if !self.preallocating && self.active().is_half_full() {
             let (instance, segment) = (self.instance, self.next_segment);
-            self.preallocation.want(PreallocationRequest {
+            self.preallocation.request(PreallocationRequest {
                 instance,
                 segment,
                 filled: !ActiveSegment::is_large(batch_bytes),
@@ -210,13 +222,17 @@ impl<T> Writer<T> {
     }
 
     fn active(&mut self) -> &mut ActiveSegment {
-        self.active.as_mut().expect("a segment is begun before a record is written")
+        self.active.as_mut().expect("a segment is started before any record is written")
     }
 
-    /// Begins the next segment.
+    /// Starts the next segment and makes it the active segment.
     pub(super) fn begin_segment(&mut self) -> io::Result<()> {
         let (segment, first_sequence) = (self.next_segment, self.next_sequence);
-        assert_eq!(self.queue.durable() + 1, first_sequence, "a header says that all before it is durable");
+        assert_eq!(
+            self.queue.durable() + 1,
+            first_sequence,
+            "all earlier records must be durable before a segment header is written"
+        );
         let since = self.metrics.now();
         let header = SegmentHeader { instance: self.instance, segment, first_sequence };
         let begun = self.preallocation.take().and_then(|file| self.files.begin(&header, file));

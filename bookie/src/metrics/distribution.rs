@@ -1,36 +1,39 @@
-//! A histogram: count, sum, and quantiles of the last minute or two, from buckets that are at most an eighth wide.
-//! Adding is three relaxed atomic additions; only quantiles take a lock, which nothing else takes.
+//! A histogram that provides a total count, a total sum, and quantiles over the last one to two minutes. Each
+//! bucket spans at most an eighth of its value. Recording a value takes three relaxed atomic additions. Only
+//! the quantile computation takes a lock, which nothing else uses.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Buckets in each doubling: the relative error of a quantile is at most one in this.
+/// Number of buckets per power of two. The relative error of a quantile is at most `1 / STEPS`.
 const STEPS: u64 = 8;
 const STEPS_LOG2: u32 = STEPS.ilog2();
 
-/// Values from 2^40 on (13 days in microseconds, a tebibyte) count into the last bucket.
+/// Number of powers of two that the histogram covers. Values from 2^40 up (13 days in microseconds, or 1 TiB)
+/// go into the last bucket.
 const OCTAVES: u32 = 40;
 const BUCKETS: usize = ((OCTAVES - STEPS_LOG2 + 1) as u64 * STEPS) as usize;
 
-/// Quantiles cover at least this time, once the bookie has run for it, and with regular scrapes at most twice as much.
+/// Minimum time window that quantiles cover, once the bookie has run that long. With regular scrapes, the
+/// window is at most twice this long.
 const WINDOW: Duration = Duration::from_secs(60);
 
 pub(super) struct Distribution {
     buckets: [AtomicU64; BUCKETS],
     count: AtomicU64,
     sum: AtomicU64,
-    marks: Mutex<Marks>,
+    snapshots: Mutex<Snapshots>,
 }
 
-/// Earlier states of the buckets: `older` is at least [`WINDOW`] before `newer`.
+/// Two earlier snapshots of the buckets. `older` was taken at least [`WINDOW`] before `newer`.
 #[derive(Default)]
-struct Marks {
-    older: Option<Mark>,
-    newer: Option<Mark>,
+struct Snapshots {
+    older: Option<Snapshot>,
+    newer: Option<Snapshot>,
 }
 
-struct Mark {
+struct Snapshot {
     at: Duration,
     buckets: Box<[u64; BUCKETS]>,
 }
@@ -41,7 +44,7 @@ impl Default for Distribution {
             buckets: [const { AtomicU64::new(0) }; BUCKETS],
             count: AtomicU64::new(0),
             sum: AtomicU64::new(0),
-            marks: Mutex::default(),
+            snapshots: Mutex::default(),
         }
     }
 }
@@ -58,7 +61,7 @@ fn bucket_of(value: u64) -> usize {
     (u64::from(octave - STEPS_LOG2 + 1) * STEPS + step) as usize
 }
 
-/// The largest value of a bucket.
+/// Returns the largest value that falls into `bucket`.
 fn top_of(bucket: usize) -> u64 {
     let (octave, step) = (bucket as u64 / STEPS, bucket as u64 % STEPS);
     match octave {
@@ -68,7 +71,7 @@ fn top_of(bucket: usize) -> u64 {
 }
 
 impl Distribution {
-    /// Counts `value`, `times` times.
+    /// Records `times` occurrences of `value`.
     pub(super) fn record(&self, value: u64, times: u64) {
         if times == 0 {
             return;
@@ -86,18 +89,18 @@ impl Distribution {
         self.sum.load(Ordering::Relaxed)
     }
 
-    /// The quantiles of the recent values; `None` when there are no values.
+    /// Returns the requested quantiles of the recent values, or `None` if there are no recent values.
     pub(super) fn quantiles<const N: usize>(&self, shares: [f64; N], now: Duration) -> Option<[u64; N]> {
         let mut recent: Box<[u64; BUCKETS]> = Box::new([0; BUCKETS]);
         for (recent, bucket) in recent.iter_mut().zip(&self.buckets) {
             *recent = bucket.load(Ordering::Relaxed);
         }
-        let mut marks = self.marks.lock().expect("nothing panics while holding the marks");
-        if marks.newer.as_ref().is_none_or(|newer| now.saturating_sub(newer.at) >= WINDOW) {
-            marks.older = marks.newer.take();
-            marks.newer = Some(Mark { at: now, buckets: recent.clone() });
+        let mut snapshots = self.snapshots.lock().expect("the histogram snapshot lock is not poisoned");
+        if snapshots.newer.as_ref().is_none_or(|newer| now.saturating_sub(newer.at) >= WINDOW) {
+            snapshots.older = snapshots.newer.take();
+            snapshots.newer = Some(Snapshot { at: now, buckets: recent.clone() });
         }
-        if let Some(older) = &marks.older {
+        if let Some(older) = &snapshots.older {
             for (recent, before) in recent.iter_mut().zip(older.buckets.iter()) {
                 *recent -= before;
             }
@@ -107,7 +110,7 @@ impl Distribution {
     }
 }
 
-/// The value with this rank, counted from the lowest.
+/// Returns the upper bound of the bucket that holds the `rank`-th smallest value.
 fn value_at(buckets: &[u64; BUCKETS], rank: u64) -> u64 {
     let mut seen = 0;
     let reaches = |count: &u64| {
@@ -146,9 +149,17 @@ mod tests {
         values.record(9, 0);
         assert_eq!(values.quantiles([0.5, 0.9, 0.91, 1.0], at(1)), Some([2, 2, 7, 7]));
         values.record(5, 1000);
-        assert_eq!(values.quantiles([0.01, 0.5], at(60)), Some([2, 5]), "everything so far");
-        assert_eq!(values.quantiles([0.01], at(119)), Some([2]), "since the mark at the start");
-        assert_eq!(values.quantiles([0.5], at(120)), None, "nothing since the mark a minute ago");
+        assert_eq!(
+            values.quantiles([0.01, 0.5], at(60)),
+            Some([2, 5]),
+            "the window covers all values so far"
+        );
+        assert_eq!(values.quantiles([0.01], at(119)), Some([2]), "the window starts at the first snapshot");
+        assert_eq!(
+            values.quantiles([0.5], at(120)),
+            None,
+            "no value was recorded since the snapshot a minute ago"
+        );
         values.record(6, 1);
         assert_eq!(values.quantiles([0.01, 1.0], at(121)), Some([6, 6]));
         assert_eq!((values.count(), values.sum()), (1101, 180 + 70 + 5000 + 6));

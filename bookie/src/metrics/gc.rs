@@ -5,42 +5,64 @@ use super::{Counter, Operation};
 
 #[derive(Default)]
 pub(crate) struct Gc {
-    /// Rounds of the collector.
+    /// The duration of garbage collection rounds.
     pub(crate) round: Operation,
-    /// Rewrites of entry logs.
+    /// The duration of entry log rewrites.
     pub(crate) compaction: Operation,
     pub(crate) minor_compactions: Counter,
     pub(crate) major_compactions: Counter,
     pub(crate) deleted_ledgers: Counter,
-    /// Bytes of logs unlinked because no live ledger had entries in them.
+    /// Bytes reclaimed by deleting entry logs that had no live entries.
     pub(crate) reclaimed_deletion_bytes: Counter,
-    /// Bytes of logs unlinked because their live entries had been copied out, less the copies.
+    /// Bytes reclaimed by compaction: the size of the rewritten logs minus the size of the new logs.
     pub(crate) reclaimed_compaction_bytes: Counter,
-    /// Logs that could not be unlinked.
+    /// Number of entry logs whose files could not be deleted.
     pub(crate) failed_to_delete: Counter,
 }
 
 impl Gc {
     pub(super) fn write(&self, text: &mut Text) {
-        text.operation("bookie_gc_THREAD_RUNTIME", "Rounds of garbage collection (ms)", &[], &self.round);
-        text.operation("bookie_gc_COMPACT_RUNTIME", "Compactions (ms)", &[], &self.compaction);
+        text.operation(
+            "bookie_gc_THREAD_RUNTIME",
+            "Duration of garbage collection rounds (ms)",
+            &[],
+            &self.round,
+        );
+        text.operation(
+            "bookie_gc_COMPACT_RUNTIME",
+            "Duration of entry log compactions (ms)",
+            &[],
+            &self.compaction,
+        );
         let mut counter = |name, help, value| text.counter(name, help, &[], value);
-        counter("bookie_gc_MINOR_COMPACTION_TOTAL", "Minor compactions", &self.minor_compactions);
-        counter("bookie_gc_MAJOR_COMPACTION_TOTAL", "Major compactions", &self.major_compactions);
-        counter("bookie_gc_DELETED_LEDGER_TOTAL", "Deleted ledgers forgotten", &self.deleted_ledgers);
+        counter(
+            "bookie_gc_MINOR_COMPACTION_TOTAL",
+            "Number of completed compactions; every compaction counts as minor",
+            &self.minor_compactions,
+        );
+        counter(
+            "bookie_gc_MAJOR_COMPACTION_TOTAL",
+            "Number of major compactions; always 0 and exported for BookKeeper dashboards",
+            &self.major_compactions,
+        );
+        counter(
+            "bookie_gc_DELETED_LEDGER_TOTAL",
+            "Number of deleted ledgers dropped by garbage collection",
+            &self.deleted_ledgers,
+        );
         counter(
             "bookie_gc_RECLAIMED_DELETION_SPACE_BYTES",
-            "Bytes of entry logs unlinked as nothing in them was live",
+            "Bytes reclaimed by deleting entry logs without live entries",
             &self.reclaimed_deletion_bytes,
         );
         counter(
             "bookie_gc_RECLAIMED_COMPACTION_SPACE_BYTES",
-            "Bytes of entry logs unlinked after compaction, less the copies",
+            "Bytes reclaimed by compacting entry logs, net of the copied entries",
             &self.reclaimed_compaction_bytes,
         );
         counter(
             "bookie_gc_RECLAIM_FAILED_TO_DELETE",
-            "Entry logs that could not be unlinked",
+            "Number of entry logs that could not be deleted",
             &self.failed_to_delete,
         );
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::text::{Labels, Text};
 use super::{Counter, Operation, Sizes};
 
-/// Upstream distinguishes several journals by this label; this bookie has one.
+/// The label with which BookKeeper distinguishes its journals. This bookie has only one journal.
 const LABELS: Labels<'static> = &[("journalIndex", "0")];
 
 #[derive(Default)]
@@ -18,7 +18,8 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// A batch of `records` in `bytes` was written and synced, or not, after `elapsed`.
+    /// Records the write and sync of a batch of `records` records and `bytes` bytes. `durable` is false if
+    /// the write or sync failed.
     pub(crate) fn synced(&self, records: u64, bytes: u64, elapsed: Duration, durable: bool) {
         if !durable {
             self.sync.failed(elapsed, 1);
@@ -30,22 +31,27 @@ impl Journal {
         }
     }
 
-    /// A segment was begun, or not, after `elapsed`.
+    /// Records the latency and the outcome of starting a new journal segment.
     pub(crate) fn began_segment<T, E>(&self, elapsed: Duration, result: &Result<T, E>) {
         self.creation.ended(elapsed, result);
     }
 
     pub(super) fn write(&self, text: &mut Text) {
-        text.operation("bookie_journal_JOURNAL_SYNC", "Write and sync of a batch (ms)", LABELS, &self.sync);
+        text.operation(
+            "bookie_journal_JOURNAL_SYNC",
+            "Latency of writing and syncing one journal batch (ms)",
+            LABELS,
+            &self.sync,
+        );
         text.operation(
             "bookie_journal_JOURNAL_CREATION_LATENCY",
-            "Beginning a segment file (ms)",
+            "Latency of starting a new journal segment (ms)",
             LABELS,
             &self.creation,
         );
-        let entries = "Records that one sync made durable";
+        let entries = "Number of journal records per sync";
         text.sizes("bookie_journal_JOURNAL_FORCE_WRITE_BATCH_ENTRIES", entries, LABELS, &self.batch_entries);
-        let bytes = "Bytes that one sync made durable";
+        let bytes = "Number of journal bytes per sync";
         text.sizes("bookie_journal_JOURNAL_FORCE_WRITE_BATCH_BYTES", bytes, LABELS, &self.batch_bytes);
         let written = "Bytes written to the journal";
         text.counter("bookie_journal_JOURNAL_WRITE_BYTES", written, LABELS, &self.write_bytes);

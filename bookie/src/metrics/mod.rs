@@ -1,6 +1,6 @@
-//! The bookie's metrics in Prometheus' format, under BookKeeper's names where the meaning is the same. Every part of
-//! the bookie adds to them; the HTTP port renders them. They must never cost the hot path more than a few relaxed
-//! atomic additions a batch, and never wait for a lock that a request holds.
+//! The bookie's Prometheus metrics, which use BookKeeper's names wherever the meaning is the same. Every
+//! component of the bookie updates them, and the HTTP port renders them. Metrics must never cost the hot path
+//! more than a few relaxed atomic additions per batch, and must never wait for a lock that a request holds.
 
 mod distribution;
 mod gauges;
@@ -23,7 +23,7 @@ pub(crate) use self::gauges::{DirGauges, Gauges, ServerStatus};
 pub(crate) use self::server::{Counts, RequestKind};
 use self::text::Text;
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -37,7 +37,7 @@ impl Counter {
     }
 }
 
-/// How often something succeeded and failed, and how long it took.
+/// The counts and latencies of an operation, recorded separately for successes and failures.
 #[derive(Default)]
 pub(crate) struct Operation {
     succeeded: Distribution,
@@ -45,17 +45,17 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Counts `times` successes that took `elapsed` each.
+    /// Records `times` successful operations that each took `elapsed`.
     pub(crate) fn succeeded(&self, elapsed: Duration, times: u64) {
         self.succeeded.record(micros(elapsed), times);
     }
 
-    /// Counts `times` failures after `elapsed` each.
+    /// Records `times` failed operations that each took `elapsed`.
     pub(crate) fn failed(&self, elapsed: Duration, times: u64) {
         self.failed.record(micros(elapsed), times);
     }
 
-    /// Counts one of either.
+    /// Records one operation as a success or a failure, depending on `result`.
     pub(crate) fn ended<T, E>(&self, elapsed: Duration, result: &Result<T, E>) {
         match result {
             Ok(_) => self.succeeded(elapsed, 1),
@@ -64,7 +64,7 @@ impl Operation {
     }
 }
 
-/// Sizes of batches.
+/// A histogram of sizes, such as batch sizes.
 #[derive(Default)]
 pub(crate) struct Sizes(Distribution);
 
@@ -78,7 +78,7 @@ fn micros(elapsed: Duration) -> u64 {
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Everything that is counted; shared by all parts of one bookie.
+/// All metrics of one bookie, shared by its components.
 pub(crate) struct Metrics {
     clock: SharedClock,
     pub(crate) server: server::Server,
@@ -98,12 +98,12 @@ impl Metrics {
         })
     }
 
-    /// The time that durations are measured with.
+    /// Returns the current time of the clock that is used to measure durations.
     pub(crate) fn now(&self) -> Duration {
         self.clock.now()
     }
 
-    /// Everything as Prometheus' text format, version 0.0.4.
+    /// Renders all metrics in the Prometheus text format, version 0.0.4.
     pub(crate) fn render(&self, gauges: &Gauges) -> String {
         let mut text = Text::new(self.now());
         gauges.write(&mut text);

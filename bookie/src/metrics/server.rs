@@ -1,19 +1,19 @@
-//! Metrics of client requests. A request's time begins when it is read from the socket; an add ends when it is durable,
-//! a read when its answer is queued.
+//! Metrics of client requests. A request's latency starts when the request is read from the socket. It ends
+//! when the entry is durable (for an add) or when the response is queued (for a read).
 
 use std::time::Duration;
 
 use super::text::Text;
 use super::{Counter, Operation};
 
-/// What a request counts as.
+/// The category under which a request is counted in the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     Add,
-    /// Counted as an add too.
+    /// A recovery add, which is also counted under `Add`.
     RecoveryAdd,
     Read,
-    /// A read that fences its ledger; not counted as a read.
+    /// A read that fences its ledger, which is not counted under `Read`.
     Fence,
     WriteLac,
     ReadLac,
@@ -23,26 +23,54 @@ pub(crate) enum RequestKind {
 }
 
 const NAMES: [(RequestKind, &str, &str); 9] = [
-    (RequestKind::Add, "bookkeeper_server_ADD_ENTRY_REQUEST", "Adds, from receipt to durable (ms)"),
+    (
+        RequestKind::Add,
+        "bookkeeper_server_ADD_ENTRY_REQUEST",
+        "Latency of add requests, from receipt until the entry is durable (ms)",
+    ),
     (
         RequestKind::RecoveryAdd,
         "bookie_BOOKIE_RECOVERY_ADD_ENTRY",
-        "Adds of recovery and re-replication (ms)",
+        "Latency of recovery and re-replication add requests (ms)",
     ),
-    (RequestKind::Read, "bookkeeper_server_READ_ENTRY_REQUEST", "Reads that do not fence (ms)"),
-    (RequestKind::Fence, "bookkeeper_server_READ_ENTRY_FENCE_REQUEST", "Reads that fence their ledger (ms)"),
-    (RequestKind::WriteLac, "bookkeeper_server_WRITE_LAC_REQUEST", "Explicit LACs written (ms)"),
-    (RequestKind::ReadLac, "bookkeeper_server_READ_LAC_REQUEST", "Explicit LACs read (ms)"),
-    (RequestKind::Force, "bookkeeper_server_FORCE_LEDGER_REQUEST", "Requests to sync a ledger (ms)"),
+    (
+        RequestKind::Read,
+        "bookkeeper_server_READ_ENTRY_REQUEST",
+        "Latency of read requests that do not fence (ms)",
+    ),
+    (
+        RequestKind::Fence,
+        "bookkeeper_server_READ_ENTRY_FENCE_REQUEST",
+        "Latency of read requests that fence their ledger (ms)",
+    ),
+    (
+        RequestKind::WriteLac,
+        "bookkeeper_server_WRITE_LAC_REQUEST",
+        "Latency of requests that write an explicit LAC (ms)",
+    ),
+    (
+        RequestKind::ReadLac,
+        "bookkeeper_server_READ_LAC_REQUEST",
+        "Latency of requests that read an explicit LAC (ms)",
+    ),
+    (
+        RequestKind::Force,
+        "bookkeeper_server_FORCE_LEDGER_REQUEST",
+        "Latency of requests that force a ledger to disk (ms)",
+    ),
     (
         RequestKind::ListEntries,
         "bookkeeper_server_GET_LIST_OF_ENTRIES_OF_LEDGER_REQUEST",
-        "Requests for a ledger's entry ids (ms)",
+        "Latency of requests that list a ledger's entry ids (ms)",
     ),
-    (RequestKind::Info, "bookkeeper_server_GET_BOOKIE_INFO_REQUEST", "Requests for the bookie's space (ms)"),
+    (
+        RequestKind::Info,
+        "bookkeeper_server_GET_BOOKIE_INFO_REQUEST",
+        "Latency of requests for the bookie's disk space (ms)",
+    ),
 ];
 
-/// Numbers of requests by kind.
+/// The number of requests of each kind.
 #[derive(Default)]
 pub(crate) struct Counts([u32; NAMES.len()]);
 
@@ -59,11 +87,11 @@ impl Counts {
 #[derive(Default)]
 pub(crate) struct Server {
     requests: [Operation; NAMES.len()],
-    /// Adds, from the moment they have room in the write cache.
+    /// The latency of adds, measured from the moment they are admitted to the write cache.
     add: Operation,
-    /// Bytes of entries accepted.
+    /// Total bytes of the entries accepted from clients.
     pub(crate) write_bytes: Counter,
-    /// Bytes of entries answered.
+    /// Total bytes of the entries returned to clients.
     pub(crate) read_bytes: Counter,
 }
 
@@ -80,7 +108,7 @@ impl Server {
         }
     }
 
-    /// One request ended.
+    /// Records the latency and the outcome of one request.
     pub(crate) fn ended(&self, kind: RequestKind, success: bool, elapsed: Duration) {
         let operation = &self.requests[kind as usize];
         match success {
@@ -89,7 +117,7 @@ impl Server {
         }
     }
 
-    /// Adds became durable `elapsed` after they entered the write cache.
+    /// Records `times` adds that became durable `elapsed` after they entered the write cache.
     pub(crate) fn added(&self, elapsed: Duration, times: u64) {
         self.add.succeeded(elapsed, times);
     }
@@ -98,12 +126,12 @@ impl Server {
         for (kind, name, help) in NAMES {
             text.operation(name, help, &[], &self.requests[kind as usize]);
         }
-        let add = "Adds, from the write cache to durable (ms)";
+        let add = "Latency of adds, from entering the write cache until durable (ms)";
         text.operation("bookkeeper_server_ADD_ENTRY", add, &[], &self.add);
-        let journal = "Adds, from the journal's queue to durable (ms)";
+        let journal = "Latency of adds, from entering the journal queue until durable (ms)";
         let labels = &[("journalIndex", "0")];
         text.operation("bookie_journal_JOURNAL_ADD_ENTRY", journal, labels, &self.add);
-        text.counter("bookie_WRITE_BYTES", "Bytes of entries accepted", &[], &self.write_bytes);
-        text.counter("bookie_READ_BYTES", "Bytes of entries answered", &[], &self.read_bytes);
+        text.counter("bookie_WRITE_BYTES", "Bytes of entries accepted from clients", &[], &self.write_bytes);
+        text.counter("bookie_READ_BYTES", "Bytes of entries returned to clients", &[], &self.read_bytes);
     }
 }

@@ -5,55 +5,70 @@ use super::{Counter, Operation, Sizes};
 
 #[derive(Default)]
 pub(crate) struct Storage {
-    /// Entries looked for and found in memory.
+    /// Number of entry lookups that hit the write cache.
     pub(crate) write_cache_hits: Counter,
-    /// Entries looked for and not found in memory.
+    /// Number of entry lookups that missed the write cache.
     pub(crate) write_cache_misses: Counter,
-    /// Reads of an entry log that the read cache, or what was read ahead, answered; and those that it did not.
+    /// Numbers of entry log reads that hit and that missed the read cache, which includes read-ahead data.
     pub(crate) read_cache_hits: Counter,
     pub(crate) read_cache_misses: Counter,
-    /// Batches that waited for room in the write cache, and how long.
+    /// The wait time and the number of batches of adds that were throttled because the write cache was full.
     pub(crate) throttled: Operation,
     pub(crate) throttled_requests: Counter,
-    /// Reads of an entry log: one entry, or a stretch of them.
+    /// The latency of entry log reads, each of one entry or of several consecutive entries.
     pub(crate) read_log: Operation,
-    /// From the write cache to a durable checkpoint.
+    /// The duration of whole flushes, from taking the write cache's entries until the checkpoint is durable.
     pub(crate) flush: Operation,
-    /// The part of it that writes the entry log.
+    /// The duration of the flush step that writes the entry log.
     pub(crate) flush_log: Operation,
-    /// Bytes of the logs that flushes wrote.
+    /// The sizes of the entry logs written by flushes, in bytes.
     pub(crate) flush_bytes: Sizes,
-    /// The part of it that brings the checkpoint up to date.
+    /// The duration of checkpoint writes.
     pub(crate) checkpoint: Operation,
-    /// Bytes that this wrote, into all directories.
+    /// Total bytes of checkpoint data written to all directories.
     pub(crate) checkpoint_bytes: Counter,
 }
 
 impl Storage {
     pub(super) fn write(&self, text: &mut Text) {
-        let hits = "Entries asked for and found in the write cache";
+        let hits = "Number of entry reads served from the write cache";
         text.counter("bookie_write_cache_hits", hits, &[], &self.write_cache_hits);
-        let misses = "Entries asked for and not in the write cache";
+        let misses = "Number of entry reads that missed the write cache";
         text.counter("bookie_write_cache_misses", misses, &[], &self.write_cache_misses);
-        let hits = "Reads of an entry log answered by the read cache";
+        let hits = "Number of entry log reads served from the read cache";
         text.counter("bookie_read_cache_hits", hits, &[], &self.read_cache_hits);
-        let misses = "Reads of an entry log that went to the file";
+        let misses = "Number of entry log reads that missed the read cache";
         text.counter("bookie_read_cache_misses", misses, &[], &self.read_cache_misses);
-        let requests = "Batches of adds that had to wait for room in the write cache";
+        let requests = "Number of batches of adds that were throttled because the write cache was full";
         text.counter("bookie_throttled_write_requests", requests, &[], &self.throttled_requests);
         text.operation(
             "bookie_throttled_write",
-            "Waits for room in the write cache (ms)",
+            "Time that throttled adds waited for write cache capacity (ms)",
             &[],
             &self.throttled,
         );
-        text.operation("bookie_read_entrylog_time", "Reads of an entry log (ms)", &[], &self.read_log);
-        text.operation("bookie_flush", "Write cache to durable checkpoint (ms)", &[], &self.flush);
-        text.operation("bookie_flush_entrylog", "Writing an entry log (ms)", &[], &self.flush_log);
-        text.sizes("bookie_flush_size", "Bytes of the entry logs written", &[], &self.flush_bytes);
-        let help = "Bringing the checkpoint up to date (ms)";
+        text.operation("bookie_read_entrylog_time", "Latency of entry log reads (ms)", &[], &self.read_log);
+        text.operation(
+            "bookie_flush",
+            "Duration of write cache flushes, including the checkpoint (ms)",
+            &[],
+            &self.flush,
+        );
+        text.operation(
+            "bookie_flush_entrylog",
+            "Duration of writing the entry log during a flush (ms)",
+            &[],
+            &self.flush_log,
+        );
+        text.sizes(
+            "bookie_flush_size",
+            "Size of the entry logs written by flushes, in bytes",
+            &[],
+            &self.flush_bytes,
+        );
+        let help = "Duration of checkpoint writes (ms)";
         text.operation("magnetar_bookie_checkpoint", help, &[], &self.checkpoint);
-        let help = "Bytes of checkpoints written, into all directories";
+        let help = "Bytes of checkpoint data written to all directories";
         text.counter("magnetar_bookie_checkpoint_bytes", help, &[], &self.checkpoint_bytes);
     }
 }

@@ -28,18 +28,18 @@ fn gauges() -> Gauges {
     }
 }
 
-/// Samples by name and labels.
+/// Parses Prometheus text into a map from each sample's name and labels to its value.
 fn parse(text: &str) -> BTreeMap<&str, f64> {
     let samples = text.lines().filter(|line| !line.starts_with('#'));
     samples
         .map(|line| {
-            let (name, value) = line.rsplit_once(' ').expect("a name and a value");
-            (name, value.parse().expect("a number"))
+            let (name, value) = line.rsplit_once(' ').expect("a sample has a name and a value");
+            (name, value.parse().expect("a sample's value is a number"))
         })
         .collect()
 }
 
-/// Dashboards and alerts are built on these: a name may be added, never renamed or dropped.
+/// Dashboards and alerts depend on the metric names, so names may be added but never renamed or removed.
 #[test]
 fn the_names_are_the_promised_ones() {
     let text = Metrics::new(ManualClock::new()).render(&gauges());
@@ -51,7 +51,7 @@ fn the_names_are_the_promised_ones() {
 }
 
 #[test]
-fn times_are_told_in_milliseconds_and_by_success() {
+fn latencies_are_reported_in_milliseconds_and_by_success() {
     let metrics = Metrics::new(ManualClock::new());
     let mut counts = Counts::default();
     (0..3).for_each(|_| counts.add(RequestKind::Add));

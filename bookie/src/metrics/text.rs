@@ -1,5 +1,5 @@
-//! Prometheus' text format 0.0.4. Not OpenMetrics, where every counter's name must end in `_total`: BookKeeper's do
-//! not, and published dashboards use its names.
+//! Renders metrics in the Prometheus text format 0.0.4. OpenMetrics is not used because it requires counter
+//! names to end in `_total`, and published dashboards rely on BookKeeper's names, which do not.
 
 use std::fmt::{Display, Write};
 use std::time::Duration;
@@ -7,13 +7,14 @@ use std::time::Duration;
 use super::distribution::Distribution;
 use super::{Counter, Operation, Sizes};
 
-/// The quantiles that upstream reports.
+/// The quantiles that BookKeeper reports.
 const QUANTILES: [f64; 7] = [0.5, 0.75, 0.95, 0.99, 0.999, 0.9999, 1.0];
 
-/// Durations are recorded in microseconds and reported, like upstream's, in milliseconds.
+/// Microseconds per millisecond. Durations are recorded in microseconds and, as in BookKeeper, reported in
+/// milliseconds.
 const MICROS_PER_MILLI: f64 = 1000.0;
 
-/// Names and values of a sample's labels.
+/// The names and values of a sample's labels.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
 pub(super) struct Text {
@@ -35,7 +36,7 @@ impl Text {
         self.sample(name, "", labels, value.get());
     }
 
-    /// A counter whose value comes from elsewhere.
+    /// Writes a counter metric from a plain value instead of a [`Counter`].
     pub(super) fn count(&mut self, name: &str, help: &str, labels: Labels<'_>, value: u64) {
         self.head(name, "counter", help);
         self.sample(name, "", labels, value);
@@ -46,7 +47,7 @@ impl Text {
         self.sample(name, "", labels, value);
     }
 
-    /// Times in milliseconds, by success.
+    /// Writes an operation's latencies as a summary in milliseconds, labelled by success.
     pub(super) fn operation(&mut self, name: &str, help: &str, labels: Labels<'_>, value: &Operation) {
         self.head(name, "summary", help);
         for (success, distribution) in [("false", &value.failed), ("true", &value.succeeded)] {
@@ -54,7 +55,8 @@ impl Text {
         }
     }
 
-    /// Plain numbers; upstream counts them as successes.
+    /// Writes a histogram of sizes as a summary. As in BookKeeper, every sample has the label
+    /// `success="true"`.
     pub(super) fn sizes(&mut self, name: &str, help: &str, labels: Labels<'_>, value: &Sizes) {
         self.head(name, "summary", help);
         self.summary(name, labels, "true", &value.0, 1.0);
@@ -77,7 +79,7 @@ impl Text {
         let quantiles = values.quantiles(QUANTILES, self.now);
         for (at, quantile) in QUANTILES.iter().enumerate() {
             let value = quantiles.map_or(f64::NAN, |values| values[at] as f64 / per_unit);
-            // Upstream writes the last one as 1.0.
+            // Debug formatting prints the last quantile as `1.0`, as BookKeeper does.
             let quantile = format!("{quantile:?}");
             let labels = [&all[..], &[("quantile", &quantile)]].concat();
             self.sample(name, "", &labels, value);
@@ -98,6 +100,6 @@ impl Text {
     }
 
     fn write(&mut self, what: std::fmt::Arguments<'_>) {
-        self.out.write_fmt(what).expect("a string takes everything");
+        self.out.write_fmt(what).expect("writing to a `String` cannot fail");
     }
 }

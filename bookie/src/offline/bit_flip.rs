@@ -1,21 +1,23 @@
-//! Undoes a single flipped bit in memory, to learn the ids in a damaged journal record.
+//! Corrects a single flipped bit in memory, in order to recover the ledger id and entry id of a damaged
+//! journal record.
 //!
-//! CRC32C is linear: the difference between the stored and the computed checksum depends only on which bits differ, and
-//! it is another one for each single bit of a record. The result must never be stored: a larger damage looks like one
-//! flipped bit once in 2^32 / (bits of the record) times.
+//! CRC32C is linear, so the difference between the stored and the computed checksum depends only on which
+//! bits changed, and is unique for each single bit of a record. The corrected record must never be stored,
+//! because larger damage is mistaken for a single flipped bit with a probability of (bits in the record) /
+//! 2^32.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto_base::checksum::crc32c;
 
 use crate::journal::record::{self, Record, RecordPosition};
 
-/// The longest record tried: at this length one result in 8,000 is wrong.
+/// Maximum size of a record for which correction is attempted. At this size, one result in 8,000 is wrong.
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// The checksum's step over one byte, for each value of the lowest byte.
-const STEP: [u32; 256] = {
+/// The CRC32C lookup table, which advances the checksum by one byte.
+const CRC_TABLE: [u32; 256] = {
     let mut table = [0; 256];
     let mut at = 0;
     while at < 256 {
@@ -31,35 +33,36 @@ const STEP: [u32; 256] = {
     table
 };
 
-/// The journal record that these bytes were, if one flipped bit explains their damage.
-pub(super) fn mended_record(damaged: &[u8]) -> Option<(RecordPosition, Record)> {
+/// Returns the original journal record if a single flipped bit explains the damage in `damaged`.
+pub(super) fn corrected_record(damaged: &[u8]) -> Option<(RecordPosition, Record)> {
     if damaged.len() > RECORD_BYTES_MAX || damaged.len() < record::HEADER_BYTES {
         return None;
     }
     let (crc, checked) = damaged.split_at(4);
     let difference = u32::from_be_bytes(crc.try_into().ok()?) ^ crc32c(checked);
-    let mut mended = BytesMut::from(damaged);
+    let mut corrected = BytesMut::from(damaged);
     if difference.count_ones() == 1 {
-        mended[..4].copy_from_slice(&crc32c(checked).to_be_bytes());
+        corrected[..4].copy_from_slice(&crc32c(checked).to_be_bytes());
     } else {
         let bit = flipped_bit(difference, checked.len())?;
-        mended[4 + bit / 8] ^= 1 << (bit % 8);
+        corrected[4 + bit / 8] ^= 1 << (bit % 8);
     }
-    let mended: Bytes = mended.freeze();
-    let (place, record, bytes) = record::decode(&mended).ok()?;
-    (bytes == mended.len()).then_some((place, record))
+    let corrected: Bytes = corrected.freeze();
+    let (place, record, bytes) = record::decode(&corrected).ok()?;
+    (bytes == corrected.len()).then_some((place, record))
 }
 
-/// Which bit of `len` bytes, flipped, changes their checksum by `difference`.
+/// Returns the index of the bit, within `len` bytes, whose flip changes the checksum by `difference`.
 fn flipped_bit(difference: u32, len: usize) -> Option<usize> {
-    // What each bit of the last byte changes, then of the one before it, and so on.
-    let mut changes: [u32; 8] = std::array::from_fn(|bit| STEP[1 << bit]);
+    // `changes` holds the checksum difference caused by each bit of one byte, starting with the last byte and
+    // moving backwards.
+    let mut changes: [u32; 8] = std::array::from_fn(|bit| CRC_TABLE[1 << bit]);
     for byte in (0..len).rev() {
         if let Some(bit) = changes.iter().position(|change| *change == difference) {
             return Some(byte * 8 + bit);
         }
         for change in &mut changes {
-            *change = (*change >> 8) ^ STEP[(*change & 0xff) as usize];
+            *change = (*change >> 8) ^ CRC_TABLE[(*change & 0xff) as usize];
         }
     }
     None
@@ -79,7 +82,7 @@ mod tests {
         for bit in 0..whole.len() * 8 {
             let mut bad = whole.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(mended_record(&bad), Some((place, record.clone())), "bit {bit}");
+            assert_eq!(corrected_record(&bad), Some((place, record.clone())), "bit {bit}");
         }
     }
 
@@ -91,6 +94,6 @@ mod tests {
                 bytes.extend_from_slice(part)
             });
         bytes[30..60].fill(0xa5);
-        assert_eq!(mended_record(&bytes), None);
+        assert_eq!(corrected_record(&bytes), None);
     }
 }

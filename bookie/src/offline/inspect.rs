@@ -1,4 +1,4 @@
-//! Tells what is in a bookie's directories, or in one file of them.
+//! Reports the contents of a bookie's directories, or of a single file in them.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
@@ -17,10 +17,11 @@ use super::{Dirs, OfflineError};
 use crate::checkpoint;
 use crate::entry_log::{Log, Run};
 use crate::journal::record::Record;
-use crate::journal::walk::{Begin, Seen, SegmentFile};
+use crate::journal::walk::{SegmentFile, SegmentStatus, WalkEvent};
 
-/// Lists what is in the directories. Reads the journal, the checkpoint and each log's index, but no entries. The result
-/// names a bookie that runs on them. Blocks.
+/// Lists the contents of a bookie's directories. Reads the journal, the checkpoint and the index of each
+/// entry log, but no entries from the logs. The result shows whether a bookie is running on the directories.
+/// Blocks on disk I/O.
 pub fn inspect(storage: &Arc<dyn Storage>, dirs: &Dirs) -> Result<Inventory, OfflineError> {
     let store = Store::open(storage, dirs)?;
     Ok(Inventory {
@@ -33,7 +34,8 @@ pub fn inspect(storage: &Arc<dyn Storage>, dirs: &Dirs) -> Result<Inventory, Off
     })
 }
 
-/// Tells what is in one file of the directories, with the runs of a log. Blocks.
+/// Describes one file in a bookie's directories. For an entry log, the result includes its runs. Blocks on
+/// disk I/O.
 pub fn inspect_file(storage: &Arc<dyn Storage>, dirs: &Dirs, path: &Path) -> Result<FileState, OfflineError> {
     let store = Store::open(storage, dirs)?;
     let same = |found: &Path| found == path || (path.components().count() == 1 && found.ends_with(path));
@@ -71,7 +73,7 @@ fn checkpoint_state(store: &Store) -> CheckpointState {
     let found = store.known_checkpoint();
     let problem = match &store.checkpoint {
         Ok(Some(_)) => None,
-        Ok(None) => Some("absent: nothing was checkpointed yet".to_owned()),
+        Ok(None) => Some("absent: no checkpoint has been written yet".to_owned()),
         Err(error) => Some(error.to_string()),
     };
     let ledgers = found.map_or(&[][..], |found| &found.ledgers);
@@ -93,21 +95,21 @@ fn checkpoint_state(store: &Store) -> CheckpointState {
 fn segment_states(store: &Store) -> Result<Vec<SegmentState>, OfflineError> {
     let covered = store.replay_from().map_or(0, |from| from.sequence);
     let mut states: BTreeMap<_, SegmentState> = BTreeMap::new();
-    let walked = store.walk_journal(&mut |file, seen| {
+    let walked = store.walk_journal(&mut |file, event| {
         let state = states.entry(file.path.clone()).or_insert_with(|| unused(file));
-        match seen {
-            Seen::Segment(begin) => {
+        match event {
+            WalkEvent::Segment(begin) => {
                 (state.used, state.first_sequence) = match begin {
-                    Begin::Live { first, .. } => (SegmentUse::Live, Some(first)),
-                    Begin::BelowFloor => (SegmentUse::Stale, None),
-                    Begin::NeverBegun => (SegmentUse::NeverBegun, None),
-                    Begin::Free => (SegmentUse::Free, None),
-                    Begin::Foreign => (SegmentUse::Foreign, None),
-                    Begin::Newer { .. } => (SegmentUse::Newer, None),
+                    SegmentStatus::Live { first, .. } => (SegmentUse::Live, Some(first)),
+                    SegmentStatus::BelowFloor => (SegmentUse::Stale, None),
+                    SegmentStatus::NeverBegun => (SegmentUse::NeverBegun, None),
+                    SegmentStatus::Free => (SegmentUse::Free, None),
+                    SegmentStatus::Foreign => (SegmentUse::Foreign, None),
+                    SegmentStatus::Newer { .. } => (SegmentUse::Newer, None),
                 };
-                state.damaged += u64::from(matches!(begin, Begin::Live { header_whole: false, .. }));
+                state.damaged += u64::from(matches!(begin, SegmentStatus::Live { header_valid: false, .. }));
             }
-            Seen::Record { place, record, bytes, .. } => {
+            WalkEvent::Record { place, record, bytes, .. } => {
                 state.last_sequence = Some(place.sequence);
                 state.record_bytes += bytes;
                 state.records_to_replay += u64::from(place.sequence > covered);
@@ -119,10 +121,10 @@ fn segment_states(store: &Store) -> Result<Vec<SegmentState>, OfflineError> {
                     Record::ExplicitLac { .. } => &mut records.explicit_lacs,
                 } += 1;
             }
-            Seen::Hole(_) | Seen::Gap { .. } => state.damaged += 1,
-            Seen::Torn { .. } => state.torn_tail = true,
-            Seen::Missing => state.used = SegmentUse::Missing,
-            Seen::Failed(_) => state.used = SegmentUse::Failed,
+            WalkEvent::Hole(_) | WalkEvent::Gap { .. } => state.damaged += 1,
+            WalkEvent::Torn { .. } => state.torn_tail = true,
+            WalkEvent::Missing => state.used = SegmentUse::Missing,
+            WalkEvent::Failed(_) => state.used = SegmentUse::Failed,
         }
     });
     walked.map_err(OfflineError::io(&store.dirs.journal_dir))?;

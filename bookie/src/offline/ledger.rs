@@ -1,4 +1,4 @@
-//! Tells what a bookie's files hold of one ledger.
+//! Reports what a bookie's files hold for one ledger.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,9 +13,10 @@ use super::store::Store;
 use super::{Dirs, OfflineError};
 use crate::entry_log::Log;
 use crate::journal::record::Record;
-use crate::journal::walk::Seen;
+use crate::journal::walk::WalkEvent;
 
-/// Tells what checkpoint, logs and journal hold of a ledger, which is what a start would know of it. Blocks.
+/// Returns the state and the entries of a ledger from the checkpoint, the entry logs and the journal, as a
+/// restarted bookie would see them. Blocks on disk I/O.
 pub fn inspect_ledger(
     storage: &Arc<dyn Storage>,
     dirs: &Dirs,
@@ -69,18 +70,18 @@ fn replay(
 ) -> Result<(), OfflineError> {
     let covered = store.replay_from().map_or(0, |from| from.sequence);
     let mut in_journal = BTreeSet::new();
-    let walked = store.walk_journal(&mut |file, seen| match seen {
-        Seen::Record { place, record, .. } if place.sequence > covered => {
+    let walked = store.walk_journal(&mut |file, event| match event {
+        WalkEvent::Record { place, record, .. } if place.sequence > covered => {
             if let Some(entry) = apply(state, ledger, &record) {
                 in_journal.insert(entry);
             }
         }
-        Seen::Hole(hole) if !hole.covered => {
+        WalkEvent::Hole(hole) if !hole.covered => {
             let (first, last) = hole.missing;
             let text = format!("{}: journal records {first} to {last}", file.path.display());
             state.unreadable.push(text);
         }
-        Seen::Gap { .. } | Seen::Missing | Seen::Failed(_) => {
+        WalkEvent::Gap { .. } | WalkEvent::Missing | WalkEvent::Failed(_) => {
             state.unreadable.push(format!("{}: records are missing", file.path.display()));
         }
         _ => {}
@@ -91,7 +92,8 @@ fn replay(
     Ok(())
 }
 
-/// Applies a record, if it is about the ledger; returns the entry, if it is one.
+/// Applies `record` to `state` if the record belongs to `ledger`. Returns the entry id if the record is an
+/// entry of that ledger.
 fn apply(state: &mut LedgerState, ledger: LedgerId, record: &Record) -> Option<u64> {
     let confirmed = |mut bytes: &[u8]| EntryId::from_wire(bytes.try_get_i64().ok()?).map(|lac| lac.0);
     match record {

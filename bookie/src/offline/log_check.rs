@@ -1,4 +1,5 @@
-//! Verifies one entry log: every entry against its own checksum, the index against the entries, in one pass over each.
+//! Verifies one entry log in a single pass. Each entry is checked against its checksum, and the index is
+//! checked against the entries.
 
 use std::io;
 use std::ops::Range;
@@ -6,12 +7,12 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-use super::report::{Finding, Verified, Weight, What};
+use super::report::{Finding, FindingKind, Severity, Verified};
 use super::store::{LogFile, Store};
 use crate::entry_log::format::{ENTRY_HEADER_BYTES, FormatError, SLOT_BYTES};
-use crate::entry_log::{Found, Log, OpenError, Run, Scan, Stretch, Window};
+use crate::entry_log::{Found, Log, OpenError, Run, Scan, ScanItem, Window};
 
-/// See the module. Findings go to `find` in file order.
+/// The verification of one entry log. Findings are passed to `find` in file order.
 pub(super) struct LogCheck<'a> {
     pub(super) store: &'a Store,
     pub(super) file: &'a LogFile,
@@ -19,13 +20,13 @@ pub(super) struct LogCheck<'a> {
     pub(super) find: &'a mut dyn FnMut(Finding),
 }
 
-/// An entry that the index names.
+/// An entry that the log's index lists.
 #[derive(Clone, Copy)]
-struct Expected {
+struct IndexedEntry {
     id: (LedgerId, EntryId),
-    /// Where its slot stands in the file.
+    /// File offset of the entry's slot.
     slot_at: u64,
-    /// What the slot says.
+    /// The record offset stored in the entry's slot.
     slot: u64,
 }
 
@@ -33,8 +34,9 @@ impl LogCheck<'_> {
     pub(super) fn run(mut self) {
         if !self.file.exists {
             self.damage(
-                What::MissingLog,
-                "the checkpoint names this log, but it does not exist: its entries are lost here",
+                FindingKind::MissingLog,
+                "the checkpoint lists this entry log, but the file does not exist; its entries are lost on \
+                 this bookie",
             );
             return;
         }
@@ -42,10 +44,10 @@ impl LogCheck<'_> {
         let scan = Scan::open(&self.store.storage, &self.file.path, self.file.log, self.store.instance);
         if let Err(error) = scan.and_then(|scan| self.check(scan)) {
             let (weight, what) = match &error {
-                OpenError::Io(_) => (Weight::CannotTell, What::Io),
-                OpenError::Format(FormatError::Newer { .. }) => (Weight::CannotTell, What::Foreign),
-                OpenError::Format(FormatError::Damaged) => (Weight::Damage, What::LogIndex),
-                OpenError::Foreign => (Weight::Damage, What::Foreign),
+                OpenError::Io(_) => (Severity::CannotTell, FindingKind::Io),
+                OpenError::Format(FormatError::Newer { .. }) => (Severity::CannotTell, FindingKind::Foreign),
+                OpenError::Format(FormatError::Damaged) => (Severity::Damage, FindingKind::LogIndex),
+                OpenError::Foreign => (Severity::Damage, FindingKind::Foreign),
             };
             self.found(Finding::new(weight, what, &self.file.path, error.to_string()));
         }
@@ -56,51 +58,54 @@ impl LogCheck<'_> {
         (self.find)(finding);
     }
 
-    fn damage(&mut self, what: What, detail: impl Into<String>) {
+    fn damage(&mut self, what: FindingKind, detail: impl Into<String>) {
         self.found(Finding::damage(what, &self.file.path, detail));
     }
 
     fn check(&mut self, mut scan: Scan) -> Result<(), OpenError> {
         self.verified.bytes += scan.file_bytes();
-        if !scan.header_whole() {
-            let finding =
-                Finding::damage(What::LogHeader, &self.file.path, "the header is damaged; no read needs it");
+        if !scan.header_valid() {
+            let finding = Finding::damage(
+                FindingKind::LogHeader,
+                &self.file.path,
+                "the entry log's header is damaged; reads are not affected",
+            );
             self.found(finding.at(0, 0).harmless(true));
         }
         if let Some(row) = self.file.row.filter(|row| row.bytes != scan.file_bytes()) {
             let detail =
-                format!("the file has {} bytes, the checkpoint says {}", scan.file_bytes(), row.bytes);
-            self.found(Finding::damage(What::LogSize, &self.file.path, detail).harmless(true));
+                format!("the file has {} bytes, but the checkpoint records {}", scan.file_bytes(), row.bytes);
+            self.found(Finding::damage(FindingKind::LogSize, &self.file.path, detail).harmless(true));
         }
         match Log::open(&self.store.storage, &self.file.path, self.file.log, self.store.instance) {
-            Ok((log, runs)) => Indexed::new(self, &scan, log, &runs)?.check(&mut scan)?,
+            Ok((log, runs)) => IndexedCheck::new(self, &scan, log, &runs)?.check(&mut scan)?,
             Err(error @ (OpenError::Io(_) | OpenError::Format(FormatError::Damaged))) => {
-                let detail = format!(
-                    "the index cannot be used ({error}): no entry of this log can be served until it is repaired"
-                );
-                self.damage(What::LogIndex, detail);
+                let detail = format!("the index cannot be used ({error}); the entry log needs repair");
+                self.damage(FindingKind::LogIndex, detail);
                 self.check_unindexed(&mut scan)?;
             }
             Err(error) => return Err(error),
         }
         for (range, error) in scan.take_failed() {
-            let finding = Finding::new(Weight::CannotTell, What::Io, &self.file.path, error.to_string());
+            let finding =
+                Finding::new(Severity::CannotTell, FindingKind::Io, &self.file.path, error.to_string());
             self.found(finding.at(range.start, range.end - range.start));
         }
         Ok(())
     }
 
-    /// Without an index a hole is described by the entries around it.
+    /// Verifies a log that has no usable index. Each unreadable range is described by the entries before and
+    /// after it.
     fn check_unindexed(&mut self, scan: &mut Scan) -> io::Result<()> {
         let mut last: Option<Found> = None;
         let mut hole: Option<Range<u64>> = None;
         loop {
             let next = match scan.next()? {
-                Some(Stretch::Unreadable(range)) => {
+                Some(ScanItem::Unreadable(range)) => {
                     hole = Some(range);
                     continue;
                 }
-                Some(Stretch::Entry(found)) => Some(found),
+                Some(ScanItem::Entry(found)) => Some(found),
                 None => None,
             };
             if let Some(range) = hole.take() {
@@ -111,12 +116,9 @@ impl LogCheck<'_> {
                     before.is_none_or(|before| before < *claim) && after.is_none_or(|after| *claim < after)
                 });
                 let around = |id: Option<(u64, u64)>| id.map_or("none".into(), |(l, e)| format!("{l}:{e}"));
-                let detail = format!(
-                    "unreadable bytes; the entry before is {}, the one after {}",
-                    around(before),
-                    around(after)
-                );
-                let what = if claim.is_some() { What::Entry } else { What::Stretch };
+                let detail =
+                    format!("unreadable bytes between entry {} and entry {}", around(before), around(after));
+                let what = if claim.is_some() { FindingKind::Entry } else { FindingKind::Stretch };
                 let mut finding = Finding::damage(what, &self.file.path, detail);
                 if let Some((ledger, entry)) = claim {
                     finding = finding.of(ledger, entry, false);
@@ -129,28 +131,28 @@ impl LogCheck<'_> {
         }
         if !scan.end_known() {
             self.damage(
-                What::LogEnd,
-                "the end of the log is missing: entries behind the last whole one may have been cut off",
+                FindingKind::LogEnd,
+                "the end of the entry log is missing; entries after the last intact entry may have been lost",
             );
         }
         Ok(())
     }
 }
 
-/// Checks a log whose index is whole, so that each missing entry can be named.
-struct Indexed<'c, 'a, 'r> {
+/// The verification of an entry log with an intact index, which allows each missing entry to be identified.
+struct IndexedCheck<'c, 'a, 'r> {
     check: &'c mut LogCheck<'a>,
     log: Log,
     slots: Window,
     runs: &'r [Run],
-    /// Place in the runs of the entry that must come next.
+    /// The position of the next expected entry: the index of its run, and its index within that run.
     at: (usize, u64),
-    /// The whole entry before, and where its slot stands.
+    /// The slot offset and the body of the previous intact entry.
     last: Option<(u64, Bytes)>,
     entries_end: u64,
 }
 
-impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
+impl<'c, 'a, 'r> IndexedCheck<'c, 'a, 'r> {
     fn new(check: &'c mut LogCheck<'a>, scan: &Scan, log: Log, runs: &'r [Run]) -> Result<Self, OpenError> {
         let entries_end = scan.entries_end();
         let mut slot_at = entries_end;
@@ -161,7 +163,7 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
             slot_at += run.count * SLOT_BYTES as u64;
         }
         let slots = Window::new(check.store.storage.open(&check.file.path)?)?;
-        Ok(Indexed { check, log, slots, runs, at: (0, 0), last: None, entries_end })
+        Ok(IndexedCheck { check, log, slots, runs, at: (0, 0), last: None, entries_end })
     }
 
     fn slot(&mut self, at: u64) -> io::Result<u64> {
@@ -169,12 +171,12 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
         Ok(bytes.map_or(0, |mut bytes| bytes.get_u64()))
     }
 
-    /// The entry that must come next.
-    fn expected(&mut self) -> io::Result<Option<Expected>> {
+    /// Returns the entry that the index lists next.
+    fn expected(&mut self) -> io::Result<Option<IndexedEntry>> {
         let Some(run) = self.runs.get(self.at.0) else { return Ok(None) };
         let slot_at = run.slots_at + self.at.1 * SLOT_BYTES as u64;
         let slot = self.slot(slot_at)?;
-        Ok(Some(Expected { id: (run.ledger, EntryId(run.first.0 + self.at.1)), slot_at, slot }))
+        Ok(Some(IndexedEntry { id: (run.ledger, EntryId(run.first.0 + self.at.1)), slot_at, slot }))
     }
 
     fn advance(&mut self) {
@@ -188,15 +190,15 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
         let mut hole = None;
         loop {
             let found = match scan.next()? {
-                Some(Stretch::Unreadable(range)) => {
+                Some(ScanItem::Unreadable(range)) => {
                     hole = Some(range);
                     continue;
                 }
-                Some(Stretch::Entry(found)) => found,
+                Some(ScanItem::Entry(found)) => found,
                 None => break,
             };
             self.lost_before(Some((found.ledger, found.entry)), hole.take())?;
-            self.whole(found)?;
+            self.check_intact_entry(found)?;
         }
         self.lost_before(None, hole.take())?;
         let end_slot_at = self.entries_end + self.check_entries() * SLOT_BYTES as u64;
@@ -210,7 +212,8 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
         self.runs.iter().map(|run| run.count).sum()
     }
 
-    /// Reports the entries that the index names before `until`, all of which lie in `hole`.
+    /// Reports as lost the indexed entries that precede `until` and were not found. `hole` is the unreadable
+    /// range in which they should be.
     fn lost_before(
         &mut self,
         until: Option<(LedgerId, EntryId)>,
@@ -229,29 +232,39 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
                     let next = self.slots.peek(expected.slot_at + SLOT_BYTES as u64, SLOT_BYTES)?;
                     let next = next.map_or(0, |mut next| next.get_u64());
                     let end = if next > offset && next <= hole.end { next } else { hole.end };
-                    Finding::damage(What::Entry, path, "the entry is damaged").at(offset, end - offset)
+                    Finding::damage(FindingKind::Entry, path, "the entry is damaged").at(offset, end - offset)
                 }
-                None => {
-                    Finding::damage(What::Entry, path, "the index names an entry that the log does not hold")
-                        .at(expected.slot_at, SLOT_BYTES as u64)
-                }
+                None => Finding::damage(
+                    FindingKind::Entry,
+                    path,
+                    "the index lists an entry that is not in the entry log",
+                )
+                .at(expected.slot_at, SLOT_BYTES as u64),
             };
             self.check.found(finding.of(ledger, entry, true));
         }
         if let Some(hole) = hole.filter(|_| !named) {
             let path = &self.check.file.path;
-            let finding = Finding::damage(What::Stretch, path, "bytes between entries that belong to none");
+            let finding = Finding::damage(
+                FindingKind::Stretch,
+                path,
+                "the bytes between two entries do not belong to any entry",
+            );
             self.check.found(finding.at(hole.start, hole.end - hole.start).harmless(true));
         }
         Ok(())
     }
 
-    /// Compares a whole entry with the index.
-    fn whole(&mut self, found: Found) -> io::Result<()> {
+    /// Checks an intact entry against the index.
+    fn check_intact_entry(&mut self, found: Found) -> io::Result<()> {
         self.check.verified.entries += 1;
         let Some(expected) = self.expected()?.filter(|e| e.id == (found.ledger, found.entry)) else {
             let path = &self.check.file.path;
-            let finding = Finding::damage(What::Entry, path, "a whole entry that the index does not name");
+            let finding = Finding::damage(
+                FindingKind::Entry,
+                path,
+                "the entry is intact, but the index does not list it",
+            );
             let bytes = (ENTRY_HEADER_BYTES + found.body.len()) as u64;
             self.check.found(finding.at(found.offset, bytes).of(found.ledger.0, found.entry.0, true));
             self.last = None;
@@ -265,24 +278,29 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
         Ok(())
     }
 
-    /// Reports a wrong slot. It tells where its own entry begins and the one before ends: each is lost if it cannot be
-    /// read any more.
+    /// Reports a damaged slot. A slot marks the start of its own entry and the end of the previous entry, so
+    /// each of the two is reported as lost if it cannot be read.
     fn wrong_slot(&mut self, slot_at: u64, own: Option<((LedgerId, EntryId), &Bytes)>) -> io::Result<()> {
         let before = self.last.take().filter(|(at, body)| !self.readable(*at, body));
         let own_lost = own.is_some_and(|(_, body)| !self.readable(slot_at, body));
         let slot = |check: &LogCheck<'_>, detail: &str| {
-            Finding::damage(What::Slot, &check.file.path, detail).at(slot_at, SLOT_BYTES as u64)
+            Finding::damage(FindingKind::Slot, &check.file.path, detail).at(slot_at, SLOT_BYTES as u64)
         };
         let mut named = false;
         if let Some(id) = before.and_then(|(at, _)| self.id_of_slot(at)) {
-            let finding =
-                slot(self.check, "the slot that ends a whole entry is damaged: the entry cannot be served");
+            let finding = slot(
+                self.check,
+                "the entry is intact, but the slot that marks its end is damaged, so the entry cannot \
+                     be served",
+            );
             self.check.found(finding.of(id.0.0, id.1.0, true));
             named = true;
         }
         if let Some((id, _)) = own.filter(|_| own_lost) {
-            let finding =
-                slot(self.check, "the slot of a whole entry is damaged: the entry cannot be served");
+            let finding = slot(
+                self.check,
+                "the entry is intact, but its slot is damaged, so the entry cannot be served",
+            );
             self.check.found(finding.of(id.0.0, id.1.0, true));
             named = true;
         }
@@ -294,7 +312,7 @@ impl<'c, 'a, 'r> Indexed<'c, 'a, 'r> {
         Ok(())
     }
 
-    /// Whether the engine would read this body through the slot.
+    /// Returns whether the engine would read `body` through the slot at `slot_at`.
     fn readable(&self, slot_at: u64, body: &Bytes) -> bool {
         self.log.read(slot_at, 1, 0).is_ok_and(|read| read.first() == Some(body))
     }

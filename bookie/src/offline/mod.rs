@@ -1,8 +1,9 @@
-//! Tools for the directories of a stopped bookie: what is in them, whether it is whole, what can be repaired. The
-//! command line calls them. [`inspect`] and [`verify`] see the files through a storage that refuses every write. Only
-//! [`repair`] writes, only when told to, and only while it holds the directories' locks.
+//! Offline tools that inspect, verify and repair the directories of a stopped bookie. The command line calls
+//! them. [`inspect`] and [`verify`] access the files through a storage that rejects every write. Only
+//! [`repair`] writes, and only when writing is enabled and it holds the directory locks.
 //!
-//! They must never call an entry whole that the engine could not serve, and never pass over bytes without naming them.
+//! The tools must never report an entry as intact if the engine could not serve it, and must never skip bytes
+//! without reporting them.
 
 mod bit_flip;
 mod inspect;
@@ -27,41 +28,44 @@ pub use self::inventory::{
     SegmentState, SegmentUse,
 };
 pub use self::repair::{Repair, Repaired, Step, repair};
-pub use self::report::{Finding, Verified, Weight, What};
+pub use self::report::{Finding, FindingKind, Severity, Verified};
+// `What` and `Weight` are the released names of these types.
+pub use self::report::{FindingKind as What, Severity as Weight};
 pub use self::verify::verify;
 use crate::identity::IdentityError;
 
-/// The directories of one bookie, as its configuration names them.
+/// The data directories of one bookie, as given in its configuration.
 #[derive(Clone, Debug)]
 pub struct Dirs {
     pub journal_dir: PathBuf,
-    /// In the configured order.
+    /// The ledger directories, in the configured order.
     pub ledger_dirs: Vec<PathBuf>,
 }
 
 impl Dirs {
-    /// Every directory that holds a copy of the checkpoint, the journal's first.
+    /// Returns every directory that holds a copy of the checkpoint, starting with the journal directory.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
         std::iter::once(&self.journal_dir).chain(&self.ledger_dirs).map(PathBuf::as_path)
     }
 }
 
-/// Why a tool fails as a whole.
+/// An error that prevents an offline tool from running or finishing.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     #[error("cannot read {}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
-    #[error("directory {} does not exist: name the directories that the bookie is configured with", path.display())]
+    #[error("directory {} does not exist: pass the directories that the bookie is configured with", path.display())]
     NoDirectory { path: PathBuf },
     #[error("directory {} is in use by a running bookie: stop it first", path.display())]
     InUse { path: PathBuf },
     #[error("{0}")]
     Identity(#[from] IdentityError),
     #[error(
-        "none of the directories has a readable identity stamp or checkpoint: they are not those of a bookie, or not all of them were named"
+        "none of the directories has a readable identity file or checkpoint: they do not belong to a \
+         bookie, or some of its directories were left out"
     )]
     NotABookie,
-    #[error("{} is no file of a bookie: its name is neither a journal's, an entry log's, a checkpoint's nor a stamp's", path.display())]
+    #[error("{} is not one of the bookie's journal segments, entry logs, checkpoints or identity files", path.display())]
     UnknownFile { path: PathBuf },
     #[error("{}: {reason}", path.display())]
     File { path: PathBuf, reason: String },

@@ -1,4 +1,4 @@
-//! A storage that refuses every write, so that an inspection cannot change a bookie's files.
+//! A storage wrapper that rejects every write, so that an inspection cannot modify a bookie's files.
 
 use std::io;
 use std::path::Path;
@@ -6,16 +6,17 @@ use std::sync::Arc;
 
 use magnetar_common::storage::{DirLock, File, Space, Storage, map_sealed};
 
-/// See the module. Files are opened for reading, which also works where nothing may be written.
+/// A read-only view of a storage. Files are opened for reading only, so it also works without write
+/// permission.
 pub(super) struct ReadOnly(pub(super) Arc<dyn Storage>);
 
-fn refused<T>() -> io::Result<T> {
+fn read_only_error<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
 impl Storage for ReadOnly {
     fn create(&self, _: &Path) -> io::Result<Arc<dyn File>> {
-        refused()
+        read_only_error()
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -27,11 +28,11 @@ impl Storage for ReadOnly {
     }
 
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn remove(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -39,20 +40,20 @@ impl Storage for ReadOnly {
     }
 
     fn create_dir_all(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
         self.0.space(dir)
     }
 
-    /// Takes no lock: [`super::store::Store`] locks the real storage where a lock file exists.
+    /// Always fails. [`super::store::Store`] takes locks on the underlying storage instead.
     fn lock(&self, _: &Path) -> io::Result<Box<dyn DirLock>> {
-        refused()
+        read_only_error()
     }
 }
 
@@ -68,11 +69,11 @@ impl File for ReadOnlyFile {
     }
 
     fn write_all_at(&self, _: &[u8], _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -80,10 +81,10 @@ impl File for ReadOnlyFile {
     }
 
     fn allocate(&self, _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn truncate(&self, _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 }

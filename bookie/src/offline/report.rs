@@ -1,88 +1,89 @@
-//! The result of a verification: one finding for each place that is not as it was written.
+//! Defines the results of a verification: one finding for each location that differs from what was written.
 
 use std::path::PathBuf;
 
 use serde::Serialize;
 
-/// How much a finding weighs.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Weight {
-    /// As a crash or an unfinished start leaves it: nothing that was acknowledged is gone.
+pub enum Severity {
+    /// A normal result of a crash or an interrupted start. No acknowledged data is lost.
     Note,
-    /// Bytes are not what was written.
+    /// The bytes differ from what was written.
     Damage,
-    /// It could not be read.
+    /// The data could not be read, so its state is unknown.
     CannotTell,
 }
 
-/// What a finding is about.
+/// The kind of structure or problem that a finding describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum What {
-    /// The identity stamp of a directory.
+pub enum FindingKind {
+    /// The identity file of a data directory.
     Identity,
     Checkpoint,
-    /// The checkpoint bears the mark that acknowledged journal records are missing.
+    /// The checkpoint has the flag that acknowledged journal records are missing.
     Incomplete,
     SegmentHeader,
-    /// A journal segment whose header never became durable, and so none of its records.
+    /// A journal segment whose header, and therefore none of its records, ever became durable.
     NeverBegun,
-    /// A journal segment that must be there is not.
+    /// A required journal segment does not exist.
     MissingSegment,
     /// One or more unreadable journal records.
     JournalRecord,
-    /// A whole journal record that this program does not understand.
+    /// An intact journal record of a type that this program does not support.
     UnknownRecord,
-    /// The journal ends in a batch that was never durable.
+    /// The journal ends in a batch that never became durable.
     TornTail,
-    /// An entry log that the checkpoint names does not exist.
+    /// An entry log that the checkpoint lists does not exist.
     MissingLog,
-    /// An entry log that no checkpoint names: the next start removes it.
+    /// An entry log that no checkpoint lists. The next start removes it.
     Leftover,
     LogHeader,
-    /// Runs or footer of an entry log.
+    /// The runs section or the footer of an entry log.
     LogIndex,
-    /// A log without index that does not end as one does: it may have been cut.
+    /// An entry log without a usable index whose end cannot be found. The file may be truncated.
     LogEnd,
-    /// An entry log whose length is not the one the checkpoint says.
+    /// An entry log whose length differs from the length in the checkpoint.
     LogSize,
-    /// The place of an entry in its log.
+    /// A slot, which stores the offset of an entry in its entry log.
     Slot,
     Entry,
-    /// Bytes between entries whose ids are not known.
+    /// A range of unreadable bytes between entries, for which no entry id is known.
     Stretch,
-    /// A file of another bookie, or of a newer version.
+    /// A file that belongs to another bookie or has a newer format version.
     Foreign,
     Io,
 }
 
-/// One place that is not as it was written.
+/// A problem found by verification at one location in a file.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    pub weight: Weight,
-    pub what: What,
+    pub weight: Severity,
+    pub what: FindingKind,
     pub file: PathBuf,
-    /// First byte of the place in the file.
+    /// File offset at which the affected range starts.
     pub offset: Option<u64>,
-    /// Length of the place.
+    /// Length of the affected range, in bytes.
     pub bytes: Option<u64>,
-    /// The entry that cannot be read from this place.
+    /// The ledger id and the entry id of the entry that cannot be read, if known.
     pub ledger: Option<u64>,
     pub entry: Option<u64>,
-    /// The ids are known from a checked place. Otherwise they are what the damaged bytes say.
+    /// Whether the ids come from checksummed data. Otherwise they were read from the damaged bytes and may be
+    /// wrong.
     pub ids_certain: bool,
-    /// First and last sequence of the journal records that are missing.
+    /// The first and last sequence numbers of the missing journal records.
     pub sequences: Option<(u64, u64)>,
-    /// Nothing that the bookie needs is lost with it.
+    /// Whether the problem causes no loss of data that the bookie needs.
     pub harmless: bool,
     pub detail: String,
 }
 
 impl Finding {
     pub(super) fn new(
-        weight: Weight,
-        what: What,
+        weight: Severity,
+        what: FindingKind,
         file: impl Into<PathBuf>,
         detail: impl Into<String>,
     ) -> Self {
@@ -96,13 +97,13 @@ impl Finding {
             entry: None,
             ids_certain: false,
             sequences: None,
-            harmless: weight == Weight::Note,
+            harmless: weight == Severity::Note,
             detail: detail.into(),
         }
     }
 
-    pub(super) fn damage(what: What, file: impl Into<PathBuf>, detail: impl Into<String>) -> Self {
-        Self::new(Weight::Damage, what, file, detail)
+    pub(super) fn damage(what: FindingKind, file: impl Into<PathBuf>, detail: impl Into<String>) -> Self {
+        Self::new(Severity::Damage, what, file, detail)
     }
 
     pub(super) fn at(mut self, offset: u64, bytes: u64) -> Self {
@@ -121,7 +122,8 @@ impl Finding {
     }
 }
 
-/// What a verification went through, and how many findings it had.
+/// The totals of a verification: how much data was checked, and how many findings there were of each
+/// severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Verified {
     pub segments: u64,
@@ -137,13 +139,13 @@ pub struct Verified {
 impl Verified {
     pub(super) fn count(&mut self, finding: &Finding) {
         match finding.weight {
-            Weight::Note => self.notes += 1,
-            Weight::Damage => self.damages += 1,
-            Weight::CannotTell => self.cannot_tell += 1,
+            Severity::Note => self.notes += 1,
+            Severity::Damage => self.damages += 1,
+            Severity::CannotTell => self.cannot_tell += 1,
         }
     }
 
-    /// Whether everything could be read and is as it was written.
+    /// Returns whether all data could be read and no damage was found.
     pub fn clean(&self) -> bool {
         self.damages == 0 && self.cannot_tell == 0
     }

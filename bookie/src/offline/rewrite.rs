@@ -1,4 +1,4 @@
-//! Writes an entry log anew from the whole entries of a damaged one.
+//! Rewrites a damaged entry log from its intact entries.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,57 +10,60 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::store::{LogFile, Store};
 use crate::entry_log::format::temporary_name;
-use crate::entry_log::{Log, OpenError, Scan, Stretch, Writer};
+use crate::entry_log::{Log, OpenError, Scan, ScanItem, Writer};
 
-/// What a log written anew holds.
-pub(super) struct New {
-    /// Whole entries.
+/// The result of rewriting a damaged entry log.
+pub(super) struct RewriteResult {
+    /// Number of intact entries.
     pub(super) entries: u64,
-    pub(super) written: Option<Written>,
+    pub(super) written: Option<TemporaryLog>,
 }
 
-/// A whole log under a temporary name; durable except for the name.
-pub(super) struct Written {
+/// A complete entry log under its temporary name. Its content is durable, but its name is not.
+pub(super) struct TemporaryLog {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
 }
 
-/// Counts the whole entries of `source`, and with `write` writes them into a new log, in which the entries `lost`
-/// (ascending) cannot be read. Blocks.
+/// Counts the intact entries of `source` and, if `write` is set, copies them to a new entry log. The entries
+/// in `lost`, which must be sorted, get unreadable placeholder records in the new log. Blocks on disk I/O.
 pub(super) fn rewrite(
     store: &Store,
     storage: &Arc<dyn Storage>,
     source: &LogFile,
     lost: &[(u64, u64)],
     write: bool,
-) -> io::Result<New> {
+) -> io::Result<RewriteResult> {
     let scan = Scan::open(&store.storage, &source.path, source.log, store.instance).map_err(into_io)?;
-    let mut whole = Whole { scan, entries: 0, failed: None };
+    let mut intact = IntactEntries { scan, entries: 0, failed: None };
     if !write {
-        let entries = whole.by_ref().count() as u64;
-        return whole.failed.map_or(Ok(New { entries, written: None }), Err);
+        let entries = intact.by_ref().count() as u64;
+        return intact.failed.map_or(Ok(RewriteResult { entries, written: None }), Err);
     }
     let dir = &store.dirs.ledger_dirs[source.dir as usize];
     let path = dir.join(temporary_name(source.log));
-    let merged = Merged { whole: whole.by_ref().peekable(), lost: lost.iter().peekable() };
+    let merged = Merged { intact: intact.by_ref().peekable(), lost: lost.iter().peekable() };
     let mut writer = Writer::create(storage, &path, store.instance, source.log)?;
     writer.add_all(merged)?;
     let bytes = writer.finish()?;
-    let entries = whole.entries;
-    if let Some(error) = whole.failed {
+    let entries = intact.entries;
+    if let Some(error) = intact.failed {
         return Err(error);
     }
-    spoil(store, storage, source.log, &path, lost)?;
+    invalidate_placeholders(store, storage, source.log, &path, lost)?;
     let again = Scan::open(&store.storage, &path, source.log, store.instance).map_err(into_io)?;
-    let found = Whole { scan: again, entries: 0, failed: None }.count() as u64;
+    let found = IntactEntries { scan: again, entries: 0, failed: None }.count() as u64;
     if found != entries {
-        return Err(io::Error::other("the new log does not hold what was written to it"));
+        return Err(io::Error::other(
+            "the rewritten entry log does not contain the entries that were written to it",
+        ));
     }
-    Ok(New { entries, written: Some(Written { path, bytes }) })
+    Ok(RewriteResult { entries, written: Some(TemporaryLog { path, bytes }) })
 }
 
-/// Makes the records of lost entries unreadable, so that they are not taken for the entries.
-fn spoil(
+/// Corrupts the checksums of the placeholder records for lost entries, so that the placeholders are never
+/// served as real entries.
+fn invalidate_placeholders(
     store: &Store,
     storage: &Arc<dyn Storage>,
     log: u64,
@@ -76,7 +79,7 @@ fn spoil(
         let slot_at =
             runs.iter().filter(|run| run.ledger.0 == *ledger).find_map(|run| run.slot_of(EntryId(*entry)));
         let mut slot = [0; 8];
-        file.read_exact_at(&mut slot, slot_at.expect("the new log names every lost entry"))?;
+        file.read_exact_at(&mut slot, slot_at.expect("the new log has a placeholder for every lost entry"))?;
         let mut checksum = [0; 4];
         let offset = u64::from_be_bytes(slot);
         file.read_exact_at(&mut checksum, offset)?;
@@ -85,24 +88,25 @@ fn spoil(
     file.sync_data()
 }
 
-/// The whole entries of a log, in order; ends at the first error, which it keeps.
-struct Whole {
+/// An iterator over the intact entries of a log, in order. It stops at the first I/O error and stores that
+/// error.
+struct IntactEntries {
     scan: Scan,
     entries: u64,
     failed: Option<io::Error>,
 }
 
-impl Iterator for Whole {
+impl Iterator for IntactEntries {
     type Item = (LedgerId, EntryId, Bytes);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             match self.scan.next() {
-                Ok(Some(Stretch::Entry(found))) => {
+                Ok(Some(ScanItem::Entry(found))) => {
                     self.entries += 1;
                     return Some((found.ledger, found.entry, found.body));
                 }
-                Ok(Some(Stretch::Unreadable(_))) => {}
+                Ok(Some(ScanItem::Unreadable(_))) => {}
                 Ok(None) => return None,
                 Err(error) => {
                     self.failed = Some(error);
@@ -113,9 +117,9 @@ impl Iterator for Whole {
     }
 }
 
-/// Whole entries and placeholders of lost ones, in order.
+/// An iterator that merges the intact entries with placeholders for the lost entries, in order.
 struct Merged<'a> {
-    whole: std::iter::Peekable<&'a mut Whole>,
+    intact: std::iter::Peekable<&'a mut IntactEntries>,
     lost: std::iter::Peekable<std::slice::Iter<'a, (u64, u64)>>,
 }
 
@@ -123,9 +127,9 @@ impl Iterator for Merged<'_> {
     type Item = (LedgerId, EntryId, Bytes);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let next_whole = self.whole.peek().map(|(ledger, entry, _)| (ledger.0, entry.0));
+        let next_whole = self.intact.peek().map(|(ledger, entry, _)| (ledger.0, entry.0));
         match self.lost.peek() {
-            Some(lost) if next_whole.is_none_or(|whole| **lost < whole) => {
+            Some(lost) if next_whole.is_none_or(|intact| **lost < intact) => {
                 let (ledger, entry) = *self.lost.next()?;
                 let mut body = BytesMut::with_capacity(24);
                 body.put_u64(ledger);
@@ -133,12 +137,12 @@ impl Iterator for Merged<'_> {
                 body.put_i64(EntryId::NONE_ON_WIRE);
                 Some((LedgerId(ledger), EntryId(entry), body.freeze()))
             }
-            // The entry is whole after all.
+            // The entry was listed as lost but is intact, so it needs no placeholder.
             Some(lost) if next_whole == Some(**lost) => {
                 self.lost.next();
-                self.whole.next()
+                self.intact.next()
             }
-            _ => self.whole.next(),
+            _ => self.intact.next(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The files of a stopped bookie: its identity, its checkpoint, its entry logs.
+//! Opens the files of a stopped bookie: its identity files, checkpoint and entry logs.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,53 +13,55 @@ use crate::checkpoint::{self, Checkpoint, LogRow};
 use crate::entry_log::format;
 use crate::files;
 use crate::identity::{self, DataDir, Identity, IdentityError, InstanceId, LOCK};
-use crate::journal::walk::{Seen, SegmentFile, list, walk};
+use crate::journal::walk::{SegmentFile, WalkEvent, list, walk};
 use crate::journal::{ReplayFrom, segment};
 
-/// See the module.
+/// A read-only view of a stopped bookie's files, shared by the offline tools.
 pub(super) struct Store {
-    /// Refuses writes.
+    /// A view of the storage that rejects writes.
     pub(super) storage: Arc<dyn Storage>,
     pub(super) dirs: Dirs,
-    /// The instance that most of the stamps, the checkpoint and the journal's segments name.
+    /// The instance id that occurs most often in the identity files, the checkpoint and the journal segments.
     pub(super) instance: InstanceId,
     pub(super) stamps: Vec<Stamp>,
     pub(super) checkpoint: Result<Option<Checkpoint>, checkpoint::ReadError>,
-    /// Ascending by log id.
+    /// The entry logs, sorted by id.
     pub(super) logs: Vec<LogFile>,
-    /// A bookie runs on these directories.
+    /// A directory that a running bookie has locked, if any.
     pub(super) in_use: Option<PathBuf>,
     _locks: Vec<Box<dyn DirLock>>,
 }
 
-/// The identity stamp that a directory should have.
+/// The result of reading one directory's identity file.
 pub(super) struct Stamp {
     pub(super) path: PathBuf,
     pub(super) found: Result<Option<Identity>, IdentityError>,
-    /// The file has exactly the bytes that are written for this identity.
+    /// Whether the file's bytes are exactly the canonical encoding of this identity.
     pub(super) exact: bool,
 }
 
-/// A directory's lock, or `None` where none is needed.
-type Locked = io::Result<Option<Box<dyn DirLock>>>;
+/// The result of locking a directory, which is `None` if no lock is needed.
+type LockResult = io::Result<Option<Box<dyn DirLock>>>;
 
-/// An entry log: in a directory, or named by the checkpoint, or both.
+/// An entry log that exists on disk, is listed in the checkpoint, or both.
 pub(super) struct LogFile {
     pub(super) log: u64,
     pub(super) dir: u32,
     pub(super) path: PathBuf,
     pub(super) exists: bool,
-    /// What the checkpoint says of it.
+    /// The checkpoint's row for this log, if the checkpoint lists it.
     pub(super) row: Option<LogRow>,
 }
 
 impl Store {
-    /// Reads stamps, checkpoint and directory listings. A running bookie is noted, not refused. Blocks.
+    /// Reads the identity files, the checkpoint and the directory listings. A running bookie is recorded in
+    /// `in_use` and is not an error. Blocks on disk I/O.
     pub(super) fn open(storage: &Arc<dyn Storage>, dirs: &Dirs) -> Result<Store, OfflineError> {
         Self::with(storage, dirs, &lock_existing)
     }
 
-    /// Like [`Store::open`], and locks every directory: no bookie can start on them until this is dropped.
+    /// Opens the store like [`Store::open`], and locks every directory so that no bookie can start on them
+    /// until the store is dropped.
     pub(super) fn lock(storage: &Arc<dyn Storage>, dirs: &Dirs) -> Result<Store, OfflineError> {
         Self::with(storage, dirs, &|storage, dir| storage.lock(&dir.join(LOCK)).map(Some))
     }
@@ -67,7 +69,7 @@ impl Store {
     fn with(
         storage: &Arc<dyn Storage>,
         dirs: &Dirs,
-        lock: &dyn Fn(&dyn Storage, &Path) -> Locked,
+        lock: &dyn Fn(&dyn Storage, &Path) -> LockResult,
     ) -> Result<Store, OfflineError> {
         let all = || std::iter::once(&dirs.journal_dir).chain(&dirs.ledger_dirs);
         for dir in all() {
@@ -97,23 +99,23 @@ impl Store {
         let in_checkpoint = checkpoint.as_ref().ok().and_then(Option::as_ref).map(|found| found.instance);
         let named: Vec<_> =
             stamped.chain(in_checkpoint).chain(in_segments(&storage, &dirs.journal_dir)).collect();
-        let instance = most_named(&named).ok_or(OfflineError::NotABookie)?;
+        let instance = most_frequent(&named).ok_or(OfflineError::NotABookie)?;
         let rows = checkpoint.as_ref().ok().and_then(Option::as_ref).map_or(&[][..], |found| &found.logs);
         let logs = list_logs(&storage, dirs, rows)?;
         Ok(Store { storage, dirs: dirs.clone(), instance, stamps, checkpoint, logs, in_use, _locks: locks })
     }
 
-    /// Where the checkpoint's file is.
+    /// Returns the path of the checkpoint copy in the first ledger directory.
     pub(super) fn checkpoint_path(&self) -> PathBuf {
         self.dirs.ledger_dirs[0].join(checkpoint::NAME)
     }
 
-    /// The checkpoint, when there is one and it can be read.
+    /// Returns the checkpoint, if one exists and is readable.
     pub(super) fn known_checkpoint(&self) -> Option<&Checkpoint> {
         self.checkpoint.as_ref().ok()?.as_ref()
     }
 
-    /// Where a replay would begin; `None` when the checkpoint cannot be read.
+    /// Returns the position at which journal replay would start, or `None` if the checkpoint is unreadable.
     pub(super) fn replay_from(&self) -> Option<ReplayFrom> {
         match &self.checkpoint {
             Ok(Some(found)) => Some(ReplayFrom { floor: Some(found.floor), sequence: found.sequence }),
@@ -122,20 +124,21 @@ impl Store {
         }
     }
 
-    /// Tells `see` everything that is in the journal. Fails only when its directory cannot be listed. Blocks.
-    pub(super) fn walk_journal(&self, see: &mut dyn FnMut(&SegmentFile, Seen)) -> io::Result<()> {
+    /// Walks the whole journal and passes each event to `visit`. Fails only if the journal directory cannot be
+    /// listed. Blocks on disk I/O.
+    pub(super) fn walk_journal(&self, visit: &mut dyn FnMut(&SegmentFile, WalkEvent)) -> io::Result<()> {
         let dir = &self.dirs.journal_dir;
         let files = list(&*self.storage, dir)?;
-        let see = &mut |file: &SegmentFile, seen| {
-            see(file, seen);
+        let visit = &mut |file: &SegmentFile, event| {
+            visit(file, event);
             Ok::<(), Infallible>(())
         };
-        let Ok(()) = walk(&*self.storage, dir, files, self.instance, self.replay_from(), see);
+        let Ok(()) = walk(&*self.storage, dir, files, self.instance, self.replay_from(), visit);
         Ok(())
     }
 }
 
-/// The instances that journal segments name.
+/// Returns the instance id from each readable journal segment header.
 fn in_segments(storage: &Arc<dyn Storage>, dir: &Path) -> Vec<InstanceId> {
     let header = |name: &String| {
         segment::parse_file_name(name)?;
@@ -147,14 +150,15 @@ fn in_segments(storage: &Arc<dyn Storage>, dir: &Path) -> Vec<InstanceId> {
     storage.list(dir).unwrap_or_default().iter().filter_map(header).collect()
 }
 
-/// The value that is named most often; of several, the first one.
-pub(super) fn most_named<T: PartialEq + Clone>(named: &[T]) -> Option<T> {
+/// Returns the most frequent value in `named`. A tie goes to the value that comes first.
+pub(super) fn most_frequent<T: PartialEq + Clone>(named: &[T]) -> Option<T> {
     let count = |one: &T| named.iter().filter(|other| *other == one).count();
     named.iter().rev().max_by_key(|one| count(one)).cloned()
 }
 
-/// Takes the lock of a directory that has a lock file. Where this process cannot write, no bookie runs either.
-fn lock_existing(storage: &dyn Storage, dir: &Path) -> Locked {
+/// Locks a directory if it already has a lock file. A directory that this process cannot write is assumed to
+/// have no running bookie.
+fn lock_existing(storage: &dyn Storage, dir: &Path) -> LockResult {
     let path = dir.join(LOCK);
     if !storage.exists(&path)? {
         return Ok(None);

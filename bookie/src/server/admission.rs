@@ -1,19 +1,21 @@
-//! Decides which entries found in memory may be sent at once: those that fit into the server's budget for answers and
-//! into what their connection may have unsent. The others wait in the connection's read queue.
+//! Decides which cached entries may be sent immediately. An entry is admitted if it fits both the server's
+//! response budget and its connection's limit on unsent bytes. Other reads wait in the connection's read
+//! queue.
 
 use magnetar_common::budget::{ByteBudget, Ticket};
 
 use super::outbound::Outbound;
 
-/// Taken from the budget at a time, so that small answers need not go there one by one.
+/// Minimum number of bytes acquired from the budget at once, so that small responses do not each access the
+/// shared budget.
 const STEP_BYTES: usize = 64 << 10;
 
-/// Answers of one turn.
+/// The response budget acquired for the responses of one engine turn.
 pub(super) struct Admission<'a> {
     budget: &'a ByteBudget,
     outbound: &'a Outbound,
     ticket: Option<Ticket>,
-    /// What `ticket` is for. Never less than `used`.
+    /// Number of bytes that `ticket` covers. Never less than `used`.
     held: usize,
     used: usize,
 }
@@ -23,7 +25,8 @@ impl<'a> Admission<'a> {
         Admission { budget, outbound, ticket: None, held: 0, used: 0 }
     }
 
-    /// Whether an answer with so many bytes of entries may be queued now.
+    /// Reserves budget for a response with `bytes` of entry data. Returns false if the response cannot be
+    /// queued yet.
     pub(super) fn admits(&mut self, bytes: usize) -> bool {
         if bytes == 0 {
             return true;
@@ -31,7 +34,8 @@ impl<'a> Admission<'a> {
         let free = self.held - self.used;
         if free < bytes {
             let more = (bytes - free).max(STEP_BYTES);
-            let Some(ticket) = self.budget.try_acquire(more).filter(|_| self.outbound.takes_more(self.used))
+            let Some(ticket) =
+                self.budget.try_acquire(more).filter(|_| self.outbound.has_capacity(self.used))
             else {
                 return false;
             };
@@ -45,7 +49,7 @@ impl<'a> Admission<'a> {
         true
     }
 
-    /// The ticket for what was admitted.
+    /// Returns the budget ticket for the admitted responses, releasing any unused budget.
     pub(super) fn ticket(mut self) -> Option<Ticket> {
         if let Some(ticket) = &mut self.ticket {
             ticket.keep(self.used);
@@ -59,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_admitted_up_to_the_budget_and_hold_what_they_are() {
+    fn responses_are_admitted_up_to_the_budget_and_hold_only_their_size() {
         let (budget, outbound) = (ByteBudget::new(200 << 10), Outbound::default());
         let mut admission = Admission::new(&budget, &outbound);
         assert!(admission.admits(0));

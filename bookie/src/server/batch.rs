@@ -1,5 +1,5 @@
-//! Applies the requests that one read of the socket brought, in one turn of the engine, and decides when each is
-//! answered: yes to an add, and any answer to a fencing read, only once the journal is durable.
+//! Applies the requests from one socket read in a single engine turn, and decides when each response is sent.
+//! A successful add, and any response to a fencing read, is sent only after the journal is durable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,23 +13,24 @@ use magnetar_proto_bookkeeper::v3::{self, BkPacketHeader, Response};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::admission::Admission;
-use super::answer::{Answer, ReadOp, absence};
 use super::durable::Durable;
 use super::long_poll::{LongPoll, WaitingPoll};
-use super::read_queue::Waiting;
+use super::read_queue::QueuedRead;
+use super::reply::{ReadOp, Reply, absence};
 use super::tally::Tally;
 use super::v3::{availability, response};
 use super::{Peer, Shared, v2};
 use crate::engine::{Add, ENTRY_OVERHEAD_BYTES, Turn, WriteRejected};
 use crate::metrics::RequestKind;
 
-/// Bytes of adds applied in one turn, so that no batch holds the engine's lock for long.
+/// Maximum bytes of adds per engine turn, so that no batch holds the engine lock for long.
 const TURN_BYTES: usize = 1 << 20;
 
-/// Requests applied in one turn, for the same reason, and because small requests take far more memory than their bytes.
+/// Maximum number of requests per engine turn. This limits the time under the engine lock, and also memory,
+/// because a decoded small request is much larger than its wire size.
 const TURN_REQUESTS: usize = 1024;
 
-/// A request of either protocol version.
+/// A decoded request of either protocol version.
 pub(crate) enum Request {
     Add {
         add: Add,
@@ -52,24 +53,24 @@ pub(crate) enum Request {
         header: BkPacketHeader,
         ledger: LedgerId,
     },
-    /// About the bookie's disks.
+    /// A request for the bookie's total and free disk space.
     Info {
         header: BkPacketHeader,
-        /// Bits that select the answer's fields.
+        /// A bit mask that selects the fields of the response.
         requested: i64,
     },
-    /// The connection is to go on encrypted.
+    /// A request to upgrade the connection to TLS.
     StartTls {
         header: BkPacketHeader,
     },
-    /// Answered once everything before it is durable.
+    /// A request whose response is sent once all earlier writes are durable.
     Force {
-        answer: Response,
+        reply: Response,
     },
-    Ready(Answer),
+    Ready(Reply),
 }
 
-/// How an add is answered.
+/// The protocol version in which the response to an add is encoded.
 pub(crate) enum Wire {
     V2,
     V3(BkPacketHeader),
@@ -79,7 +80,7 @@ pub(crate) enum Wire {
 pub(crate) enum Fence {
     No,
     With([u8; 20]),
-    /// Requested without proof of knowing the ledger's password.
+    /// Fencing was requested without a master key, so the request is rejected as unauthorised.
     WithoutKey,
 }
 
@@ -87,7 +88,7 @@ pub(super) struct Batch {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
     requests: Vec<Request>,
-    /// Room that the adds among them need.
+    /// The write cache capacity that the adds in `requests` need, in bytes.
     add_bytes: usize,
 }
 
@@ -98,11 +99,12 @@ impl Batch {
 
     pub(super) fn push(&mut self, request: Request) {
         let request = match request {
-            // Asks the file system, so not under the engine's lock.
+            // This request queries the file system, so it is handled here, outside the engine lock.
             Request::Info { header, requested } => {
                 Request::Ready(super::v3::info(&self.shared, &header, requested))
             }
-            // Not the first request, or not configured.
+            // A TLS upgrade gets here only if it is not the first request or TLS is not configured, so reject
+            // it.
             Request::StartTls { header } => Request::Ready(response::no_tls(&header)),
             request => request,
         };
@@ -112,12 +114,13 @@ impl Batch {
         self.requests.push(request);
     }
 
-    /// Whether it is time to apply the batch.
+    /// Returns whether the batch has reached its size limit and must be applied.
     pub(super) fn is_full(&self) -> bool {
         self.add_bytes >= TURN_BYTES || self.requests.len() >= TURN_REQUESTS
     }
 
-    /// Applies the requests in order, and empties the batch; false when it was empty. Waits for room in the write cache.
+    /// Applies the requests in order and empties the batch. Waits for write cache capacity first. Returns
+    /// false if the batch was empty.
     pub(super) async fn apply(&mut self) -> bool {
         if self.requests.is_empty() {
             return false;
@@ -128,13 +131,15 @@ impl Batch {
         true
     }
 
-    /// As [`apply`](Self::apply), but without waiting: adds for which there is no room are refused.
+    /// Applies the batch like [`apply`](Self::apply), but rejects the adds instead of waiting if the write
+    /// cache is full.
     pub(super) fn apply_at_once(&mut self) {
         let room = self.room().now_or_never().flatten();
         self.take_turn(room, self.shared.engine.metrics().now());
     }
 
-    /// Room in the write cache for the adds.
+    /// Waits for write cache capacity for the batch's adds. Returns `None` if there are no adds or the disks
+    /// are full.
     async fn room(&self) -> Option<OwnedSemaphorePermit> {
         match self.add_bytes {
             0 => None,
@@ -146,19 +151,29 @@ impl Batch {
         let adds = std::mem::take(&mut self.add_bytes) > 0;
         let requests = std::mem::take(&mut self.requests);
         let metrics = self.shared.engine.metrics();
-        let mut effects = Effects::new(&self.shared, &self.peer, Tally::new(received, metrics.now()));
+        let mut output = TurnOutput::new(&self.shared, &self.peer, Tally::new(received, metrics.now()));
         let mut turn = self.shared.engine.turn();
         if adds && room.is_none() {
             turn.reject_adds();
         }
         for request in requests {
-            effects.handle(&mut turn, request);
+            output.handle(&mut turn, request);
         }
-        let Effects { now, admission, on_disk, frames, fenced_reads, long_polls, owed, tally, .. } = effects;
-        tally.answered(metrics);
+        let TurnOutput {
+            now,
+            admission,
+            on_disk,
+            frames,
+            fenced_reads,
+            long_polls,
+            pending_bytes,
+            tally,
+            ..
+        } = output;
+        tally.record_immediate(metrics);
         let token = (!frames.is_empty() || !fenced_reads.is_empty()).then(|| {
-            self.peer.outbound.owe(owed);
-            Durable { peer: self.peer.clone(), frames, reads: fenced_reads, owed, tally }
+            self.peer.outbound.add_pending(pending_bytes);
+            Durable { peer: self.peer.clone(), frames, reads: fenced_reads, pending_bytes, tally }
         });
         turn.finish(room, token);
         if !long_polls.is_empty() {
@@ -174,45 +189,45 @@ impl Batch {
     }
 }
 
-/// The answers of a turn, by what they wait for.
-struct Effects<'a> {
+/// The responses produced by one engine turn, grouped by the event that each is waiting for.
+struct TurnOutput<'a> {
     shared: &'a Shared,
     peer: &'a Peer,
-    /// Answers that wait for nothing.
-    now: Vec<Answer>,
+    /// Responses that can be sent immediately.
+    now: Vec<Reply>,
     admission: Admission<'a>,
-    /// Reads that only the disk can answer, or that must wait until other answers are sent.
-    on_disk: Vec<Waiting>,
-    /// Answers for when the turn is durable.
+    /// Reads that need the disk, or that must wait until earlier responses have been sent.
+    on_disk: Vec<QueuedRead>,
+    /// Encoded responses to send once the turn is durable.
     frames: BytesMut,
-    fenced_reads: Vec<Waiting>,
-    /// Long polls.
+    fenced_reads: Vec<QueuedRead>,
+    /// Long polls that are waiting for their ledger to change.
     long_polls: Vec<WaitingPoll>,
-    /// Bytes of the adds that wait for the journal.
-    owed: usize,
+    /// Total bytes of the writes that are waiting for the journal.
+    pending_bytes: usize,
     tally: Tally,
 }
 
-impl<'a> Effects<'a> {
+impl<'a> TurnOutput<'a> {
     fn new(shared: &'a Shared, peer: &'a Peer, tally: Tally) -> Self {
-        Effects {
+        TurnOutput {
             shared,
             peer,
             now: Vec::new(),
-            admission: Admission::new(&shared.answer_bytes, &peer.outbound),
+            admission: Admission::new(&shared.reply_bytes, &peer.outbound),
             on_disk: Vec::new(),
             frames: BytesMut::new(),
             fenced_reads: Vec::new(),
             long_polls: Vec::new(),
-            owed: 0,
+            pending_bytes: 0,
             tally,
         }
     }
 
-    /// An answer that waits for nothing.
-    fn answer(&mut self, kind: RequestKind, answer: Answer) {
-        self.tally.now(kind, &answer);
-        self.now.push(answer);
+    /// Counts a response in the metrics and queues it for immediate sending.
+    fn reply(&mut self, kind: RequestKind, reply: Reply) {
+        self.tally.now(kind, &reply);
+        self.now.push(reply);
     }
 
     fn handle(&mut self, turn: &mut Turn<'_, Durable>, request: Request) {
@@ -221,39 +236,41 @@ impl<'a> Effects<'a> {
             Request::Read { read, ledger, fence } => self.read(turn, read, ledger, fence),
             Request::LongPoll(poll) => {
                 let ledger = poll.ledger;
-                match self.peer.long_polls.enter(self.shared, turn, poll) {
+                match self.peer.long_polls.register(self.shared, turn, poll) {
                     Ok(long_polls) => self.long_polls.push(long_polls),
                     Err(read) => self.read(turn, read, ledger, Fence::No),
                 }
             }
             Request::WriteLac { header, ledger, master_key, last_add_confirmed, body } => {
-                self.owed += body.len();
+                self.pending_bytes += body.len();
                 match turn.write_lac(ledger, &master_key, last_add_confirmed, body) {
                     Ok(()) => {
                         self.tally.when_durable(RequestKind::WriteLac);
                         v3::encode(&response::lac_written(&header, Code::Ok, ledger), &mut self.frames);
                     }
-                    Err(refused) => {
-                        let response = response::lac_written(&header, code(refused), ledger);
-                        self.answer(RequestKind::WriteLac, Answer::V3(Box::new(response)));
+                    Err(rejected) => {
+                        let response = response::lac_written(&header, code(rejected), ledger);
+                        self.reply(RequestKind::WriteLac, Reply::V3(Box::new(response)));
                     }
                 }
             }
             Request::Entries { header, ledger } => {
-                let answer = match turn.entries(ledger) {
+                let reply = match turn.entries(ledger) {
                     Ok(entries) => {
                         response::entries(&header, Code::Ok, ledger, Some(availability::encode(&entries)))
                     }
                     Err(absent) => response::entries(&header, absence(&absent), ledger, None),
                 };
-                self.answer(RequestKind::ListEntries, answer);
+                self.reply(RequestKind::ListEntries, reply);
             }
-            Request::Force { answer } => {
+            Request::Force { reply } => {
                 self.tally.when_durable(RequestKind::Force);
-                v3::encode(&answer, &mut self.frames);
+                v3::encode(&reply, &mut self.frames);
             }
-            Request::Info { .. } | Request::StartTls { .. } => unreachable!("made ready when it was pushed"),
-            Request::Ready(answer) => self.now.push(answer),
+            Request::Info { .. } | Request::StartTls { .. } => {
+                unreachable!("`Batch::push` replaces these requests with their responses")
+            }
+            Request::Ready(reply) => self.now.push(reply),
         }
     }
 
@@ -264,7 +281,7 @@ impl<'a> Effects<'a> {
         self.tally.add(code == Code::Ok, recovery, bytes);
         match (code, wire) {
             (Code::Ok, wire) => {
-                self.owed += bytes;
+                self.pending_bytes += bytes;
                 match wire {
                     Wire::V2 => encode_response(&v2::added(ledger, entry, code), &mut self.frames),
                     Wire::V3(header) => {
@@ -272,9 +289,9 @@ impl<'a> Effects<'a> {
                     }
                 }
             }
-            (code, Wire::V2) => self.now.push(Answer::V2(v2::added(ledger, entry, code))),
+            (code, Wire::V2) => self.now.push(Reply::V2(v2::added(ledger, entry, code))),
             (code, Wire::V3(header)) => {
-                self.now.push(Answer::V3(Box::new(response::added(&header, code, ledger, entry))));
+                self.now.push(Reply::V3(Box::new(response::added(&header, code, ledger, entry))));
             }
         }
     }
@@ -291,22 +308,22 @@ impl<'a> Effects<'a> {
             (Fence::No, _) => RequestKind::Read,
         };
         match durable {
-            Ok(true) => match read.answer(turn) {
-                Ok(answer) if self.admission.admits(answer.body_bytes()) => self.answer(kind, answer),
+            Ok(true) => match read.reply(turn) {
+                Ok(reply) if self.admission.admits(reply.body_bytes()) => self.reply(kind, reply),
                 _ => self.on_disk.push(self.tally.waiting(read, kind)),
             },
             Ok(false) => self.fenced_reads.push(self.tally.waiting(read, kind)),
             Err(code) => {
-                if let Some(answer) = read.refuse(code) {
-                    self.answer(kind, answer);
+                if let Some(reply) = read.reject(code) {
+                    self.reply(kind, reply);
                 }
             }
         }
     }
 }
 
-fn code(refused: WriteRejected) -> Code {
-    match refused {
+fn code(rejected: WriteRejected) -> Code {
+    match rejected {
         WriteRejected::Fenced => Code::Fenced,
         WriteRejected::WrongMasterKey => Code::Unauthorized,
         WriteRejected::ReadOnly => Code::ReadOnly,

@@ -1,4 +1,5 @@
-//! One client connection: receives requests, applies them to the engine a batch at a time, and sends answers.
+//! Serves one client connection: receives requests, applies them to the engine in batches, and sends the
+//! responses.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -13,30 +14,33 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 
 use super::batch::Batch;
-use super::handshake::{Opened, open};
-use super::outbound::{Outbound, Taken};
-use super::receiver::{Broken, Receiver, STALL_MAX};
-use super::{Peer, Shared, happened};
+use super::handshake::{OpenConnection, open};
+use super::outbound::{Outbound, PendingWrite};
+use super::receiver::{ConnectionError, Receiver, STALL_TIMEOUT};
+use super::{Peer, Shared, wait_until};
 
-/// Serves a connection until the peer closes it, misbehaves, or the server closes.
+/// Serves a connection until the peer closes it, the peer violates the protocol or a limit, or the server
+/// shuts down.
 pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
     let peer = Arc::new(Peer::new(stream.peer.clone()));
     let mut closing = shared.closing.subscribe();
-    // The writer and the read queue. Both end with this task at the latest.
+    // `tasks` holds the writer task and the read queue task. Both are aborted when this function returns.
     let mut tasks = JoinSet::new();
     let reason = tokio::select! {
         biased;
-        () = happened(&mut closing, |closing| *closing) => Ok(()),
+        () = wait_until(&mut closing, |closing| *closing) => Ok(()),
         result = read(&shared, &peer, stream, &mut tasks) => result,
     };
     match reason {
         Ok(()) => {}
-        Err(reason @ Broken::TlsRequired) => {
-            if let Some(connections) = shared.plain_refused.count(shared.clock.now()) {
-                tracing::warn!(peer = %peer.name, connections, %reason, "closing connections without TLS");
+        Err(reason @ ConnectionError::TlsRequired) => {
+            if let Some(connections) = shared.plaintext_rejections.count(shared.clock.now()) {
+                tracing::warn!(peer = %peer.name, connections, %reason, "closed plaintext connections because this bookie requires TLS");
             }
         }
-        Err(reason) => tracing::warn!(peer = %peer.name, %reason, "closing the connection"),
+        Err(reason) => {
+            tracing::warn!(peer = %peer.name, %reason, "closing a client connection after an error")
+        }
     }
     peer.outbound.close();
     peer.reads.close();
@@ -44,10 +48,11 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
     tokio::select! {
         biased;
         () = async { while tasks.join_next().await.is_some() {} } => {}
-        // A peer that does not read must not hold up the end of the server.
-        () = happened(&mut closing, |closing| *closing) => {}
+        // A peer that does not read its responses must not delay the server's shutdown.
+        () = wait_until(&mut closing, |closing| *closing) => {}
     }
-    // The journal may hold the peer for longer than the connection lasts.
+    // Close the socket explicitly, because pending journal tokens may keep `peer` alive after the connection
+    // ends.
     drop(peer.outbound.take_writer());
 }
 
@@ -56,8 +61,8 @@ async fn read(
     peer: &Arc<Peer>,
     stream: Stream,
     tasks: &mut JoinSet<()>,
-) -> Result<(), Broken> {
-    let Some(Opened { mut receiver, writer, plain, first }) = open(shared, stream).await? else {
+) -> Result<(), ConnectionError> {
+    let Some(OpenConnection { mut receiver, writer, plain, first }) = open(shared, stream).await? else {
         return Ok(());
     };
     peer.outbound.open(writer, plain);
@@ -77,8 +82,8 @@ async fn read(
     }
 }
 
-/// Applies the requests that have arrived, a turn at a time.
-async fn apply_received(receiver: &mut Receiver, batch: &mut Batch) -> Result<(), Broken> {
+/// Applies all fully received requests, one engine turn per batch.
+async fn apply_received(receiver: &mut Receiver, batch: &mut Batch) -> Result<(), ConnectionError> {
     loop {
         let end = match receiver.next() {
             Ok(Some(request)) => {
@@ -91,7 +96,7 @@ async fn apply_received(receiver: &mut Receiver, batch: &mut Batch) -> Result<()
             Ok(None) => Some(Ok(())),
             Err(error) => Some(Err(error.into())),
         };
-        // What came before a bad frame is still answered.
+        // Requests that arrived before a malformed frame are still applied.
         if batch.apply().await {
             receiver.done();
         }
@@ -101,17 +106,18 @@ async fn apply_received(receiver: &mut Receiver, batch: &mut Batch) -> Result<()
     }
 }
 
-/// Writes what is queued, everything that is there in one go.
+/// Writes the queued responses to the socket, sending everything that is queued in one vectored write.
 async fn write(peer: Arc<Peer>, clock: SharedClock) {
-    while let Some(Taken { chunks, ticket, mut writer }) = peer.outbound.take().await {
+    while let Some(PendingWrite { chunks, ticket, mut writer }) = peer.outbound.take().await {
         let sent = send(&mut writer, &chunks, &peer.outbound, &clock).await;
         drop(ticket);
         peer.outbound.written(writer);
         if let Err(error) = sent {
             if error.kind() == io::ErrorKind::TimedOut {
-                tracing::warn!(peer = %peer.name, reason = %error, "closing the connection");
+                tracing::warn!(peer = %peer.name, reason = %error, "closing a client connection after a write timeout");
             }
-            // In other cases the reader sees the end of the connection too, and reports it.
+            // Other errors are not logged here, because the reading side also sees the connection end and
+            // reports it.
             break;
         }
     }
@@ -134,17 +140,17 @@ async fn send(
         let mut write = pin!(vectored::write_some(writer, &mut unwritten));
         let written = match write.as_mut().now_or_never() {
             Some(written) => written?,
-            // A timer is set only for a socket that is full.
+            // The timeout timer is created only if the socket's send buffer is full.
             None => tokio::select! {
                 biased;
                 written = write => written?,
-                () = clock.sleep(STALL_MAX) => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no answers"));
+                () = clock.sleep(STALL_TIMEOUT) => {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the client is not reading its responses"));
                 }
             },
         };
         outbound.sent(written);
     }
-    // TLS may hold a part back.
+    // Flush, because the TLS layer may still buffer some of the data.
     writer.flush().await
 }

@@ -1,7 +1,7 @@
-//! The beginning of a connection: its first request, and the upgrade to TLS if the client asks for it.
+//! Handles the start of a connection: reads the first request, and upgrades to TLS if the client requests it.
 //!
-//! Clients ask for TLS in their first request, in V3 also when they go on in V2. Later it is refused: answers may be on
-//! their way.
+//! Clients request TLS in their first request, and use V3 for it even if they continue in V2. A later TLS
+//! request is rejected, because responses may already be in flight.
 
 use bytes::BytesMut;
 use magnetar_common::identity::Credentials;
@@ -11,35 +11,41 @@ use tokio::io::AsyncWriteExt;
 
 use super::Shared;
 use super::batch::Request;
-use super::receiver::{Broken, Receiver};
+use super::receiver::{ConnectionError, Receiver};
 use super::v3::response;
 
-/// A stranger may ask for TLS and nothing else, which takes some dozen bytes.
-const STRANGER_BYTES_MAX: usize = 4 << 10;
+/// Maximum frame size before authentication. An unauthenticated client may only request TLS, which takes a
+/// few dozen bytes.
+const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 4 << 10;
 
-/// A connection whose requests may be served.
-pub(super) struct Opened {
+/// A connection that has completed its handshake and whose requests may be served.
+pub(super) struct OpenConnection {
     pub(super) receiver: Receiver,
     pub(super) writer: WriteHalf,
-    /// Not encrypted.
+    /// Whether the connection is unencrypted.
     pub(super) plain: bool,
-    /// The first request, unless TLS took its place.
+    /// The first request, unless that request was the TLS upgrade.
     pub(super) first: Option<Request>,
 }
 
-/// Waits for the first request; `None` when the peer leaves without one.
-pub(super) async fn open(shared: &Shared, stream: Stream) -> Result<Option<Opened>, Broken> {
+/// Waits for the first request, and performs the TLS upgrade and authentication if needed. Returns `None` if
+/// the peer disconnects without sending a request.
+pub(super) async fn open(shared: &Shared, stream: Stream) -> Result<Option<OpenConnection>, ConnectionError> {
     if shared.tls.as_ref().is_none_or(|tls| tls.authenticator.is_none()) {
         return begin(shared, stream, shared.limits.frame_bytes_max).await;
     }
     tokio::select! {
         biased;
-        opened = begin(shared, stream, STRANGER_BYTES_MAX) => opened,
-        () = shared.clock.sleep(ADMISSION_TIME) => Err(Broken::Overdue),
+        opened = begin(shared, stream, UNAUTHENTICATED_FRAME_BYTES_MAX) => opened,
+        () = shared.clock.sleep(ADMISSION_TIME) => Err(ConnectionError::AuthenticationTimeout),
     }
 }
 
-async fn begin(shared: &Shared, stream: Stream, first_bytes_max: usize) -> Result<Option<Opened>, Broken> {
+async fn begin(
+    shared: &Shared,
+    stream: Stream,
+    first_bytes_max: usize,
+) -> Result<Option<OpenConnection>, ConnectionError> {
     let Stream { reader, mut writer, peer } = stream;
     let mut receiver = Receiver::new(reader, first_bytes_max);
     let first = loop {
@@ -52,28 +58,28 @@ async fn begin(shared: &Shared, stream: Stream, first_bytes_max: usize) -> Resul
     };
     let (header, tls) = match (first, &shared.tls) {
         (Request::StartTls { header }, Some(tls)) => (header, tls),
-        (_, Some(tls)) if tls.required => return Err(Broken::TlsRequired),
-        (first, _) => return Ok(Some(Opened { receiver, writer, plain: true, first: Some(first) })),
+        (_, Some(tls)) if tls.required => return Err(ConnectionError::TlsRequired),
+        (first, _) => return Ok(Some(OpenConnection { receiver, writer, plain: true, first: Some(first) })),
     };
-    let mut answer = BytesMut::new();
-    v3::encode(&response::tls_begins(&header), &mut answer);
-    writer.write_all(&answer).await?;
+    let mut reply = BytesMut::new();
+    v3::encode(&response::tls_begins(&header), &mut reply);
+    writer.write_all(&reply).await?;
     writer.flush().await?;
     let reader = receiver.into_reader()?;
     let (stream, link) = tokio::select! {
         biased;
-        stream = tls.server.accept_link(Stream { reader, writer, peer }) => stream.map_err(Broken::Handshake)?,
+        stream = tls.server.accept_link(Stream { reader, writer, peer }) => stream.map_err(ConnectionError::Handshake)?,
         () = shared.clock.sleep(ADMISSION_TIME) => {
-            return Err(Broken::Handshake(std::io::ErrorKind::TimedOut.into()));
+            return Err(ConnectionError::Handshake(std::io::ErrorKind::TimedOut.into()));
         }
     };
     if let Some(authenticator) = &tls.authenticator {
         let role = authenticator.authenticate(&Credentials::None, &link).await?.role;
         if !authenticator.roles().superusers.contains(&role) {
-            return Err(Broken::Forbidden(role));
+            return Err(ConnectionError::Forbidden(role));
         }
     }
     let Stream { reader, writer, .. } = stream;
     let receiver = Receiver::new(reader, shared.limits.frame_bytes_max);
-    Ok(Some(Opened { receiver, writer, plain: false, first: None }))
+    Ok(Some(OpenConnection { receiver, writer, plain: false, first: None }))
 }

@@ -1,6 +1,6 @@
-//! Turns a connection's bytes into requests, before any of them is acted on. Connections read into it; property tests
-//! and the fuzz target feed the same code. It must never hold more memory than what has arrived can fill (see
-//! [`Inbound::space`]).
+//! Decodes a connection's bytes into requests. Connections, property tests and the fuzz target all use this
+//! code. The decoder must never allocate much more memory than the bytes that have actually arrived; see
+//! [`Inbound::space`].
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto_bookkeeper::frame::{Decoder, FrameError, Next, Protocol};
@@ -9,24 +9,25 @@ use magnetar_proto_bookkeeper::v2::PacketError;
 use super::batch::Request;
 use super::{v2, v3};
 
-/// Space for one read of the socket of a busy connection. Entries stay slices of it, so it is small against the write
-/// cache.
+/// Buffer size for one socket read on a busy connection. It is small compared with the write cache, because a
+/// cached entry keeps its whole buffer in memory.
 const READ_BYTES: usize = 128 << 10;
 
-/// Space for the first read; it doubles with each new buffer, so that an idle connection holds little.
+/// Size of a connection's first read buffer. The size doubles with each new buffer, so that an idle
+/// connection uses little memory.
 const READ_BYTES_FIRST: usize = 4 << 10;
 
-/// A read is worth a system call with this much space; below, new space is taken.
+/// Minimum free buffer space for a socket read. With less space, the buffer is grown first.
 const READ_BYTES_MIN: usize = 4 << 10;
 
-/// Why a connection's bytes make no sense; it must be closed.
+/// The reason why a connection's bytes cannot be decoded. The connection must be closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BadRequest {
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("not a BookKeeper request (first byte {first:#04x})")]
     Protocol { first: u8 },
-    #[error("empty frame")]
+    #[error("received an empty frame")]
     Empty,
     #[error("{0}")]
     V2(#[from] PacketError),
@@ -34,15 +35,15 @@ pub(crate) enum BadRequest {
     V3(#[from] prost::DecodeError),
 }
 
-/// See the module.
+/// The read buffer and the request decoder of one connection.
 pub(crate) struct Inbound {
     decoder: Decoder,
     buffer: BytesMut,
-    /// Bytes of the frame begun in `buffer` that have not arrived.
+    /// Number of bytes still missing from the partial frame in `buffer`.
     missing: usize,
-    /// Size of the next buffer.
+    /// Size of the next buffer allocation.
     read_bytes: usize,
-    /// After the first V2 request a connection speaks V2 only.
+    /// Whether the connection has sent a V2 request, after which all its requests are decoded as V2.
     v2_only: bool,
 }
 
@@ -57,31 +58,32 @@ impl Inbound {
         }
     }
 
-    /// The buffer, with space for the next read at its end. It never holds more than [`READ_BYTES`] and twice of what has
-    /// arrived of the frame in it: an announced length alone takes no memory.
+    /// Returns the buffer, with free space at its end for the next read. The buffer never exceeds
+    /// [`READ_BYTES`] plus twice the received part of the current frame, so announcing a large frame does not
+    /// allocate memory for it.
     pub(crate) fn space(&mut self) -> &mut BytesMut {
         let spare = self.buffer.capacity() - self.buffer.len();
-        // A frame must lie in one piece; space that is there early saves copying.
+        // A frame must be contiguous, so reserving space for its remainder early avoids a copy.
         let needed = if (1..=READ_BYTES).contains(&self.missing) { self.missing } else { READ_BYTES_MIN };
         if spare < needed {
-            let paid_for = self.buffer.len().max(READ_BYTES);
-            self.buffer.reserve(self.missing.min(paid_for).max(self.read_bytes));
+            let growth_max = self.buffer.len().max(READ_BYTES);
+            self.buffer.reserve(self.missing.min(growth_max).max(self.read_bytes));
             self.read_bytes = READ_BYTES.min(self.read_bytes * 2);
         }
         &mut self.buffer
     }
 
-    /// Whether no bytes wait to be parsed.
+    /// Returns whether the buffer holds no undecoded bytes.
     pub(super) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// The size of the arriving frame, if it is larger than an ordinary read.
+    /// Returns the total size of the frame being received, if its remainder is larger than one ordinary read.
     pub(super) fn large_frame(&self) -> Option<usize> {
         (self.missing > READ_BYTES).then_some(self.buffer.len() + self.missing)
     }
 
-    /// The next request; `None` when no whole one has arrived.
+    /// Decodes the next request. Returns `None` if no complete frame has arrived.
     pub(crate) fn next(&mut self) -> Result<Option<Request>, BadRequest> {
         self.missing = 0;
         match self.decoder.split(&mut self.buffer)? {

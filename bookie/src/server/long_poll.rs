@@ -1,7 +1,8 @@
-//! Long polls: reads that wait for news of their ledger, up to a timeout.
+//! Implements long polls: reads that wait, up to a timeout, for a ledger's LAC to advance or its state to
+//! change.
 //!
-//! A waiting read takes a task of its connection and a place in the engine's registry. Both are bounded; a read for
-//! which there is no place is answered at once, and its client asks again.
+//! Each waiting read uses one task and one entry in the engine's waiter registry, and their number is
+//! limited. A read beyond the limit gets an immediate response, and its client polls again.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,67 +11,70 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-use super::answer::ReadOp;
 use super::batch::{Batch, Fence, Request};
 use super::durable::Durable;
+use super::reply::ReadOp;
 use super::{Peer, Shared};
 use crate::engine::{Engine, LacWait, LedgerEvent, Turn};
 
-/// Reads waiting on all connections: some megabytes of tasks.
+/// Maximum number of waiting long polls across all connections. Their tasks use a few megabytes.
 pub(super) const WAITING_MAX: usize = 16_384;
 
-/// Reads waiting on one connection. A client that follows more ledgers needs more connections or bookies.
+/// Maximum number of waiting long polls per connection. A client that tails more ledgers needs more
+/// connections or more bookies.
 const WAITING_PER_CONNECTION: usize = 1024;
 
-/// The longest wait, whatever the client requests: it may be gone without a word.
-const WAIT_MAX: Duration = Duration::from_secs(600);
+/// Maximum wait of a long poll, regardless of the requested timeout, because the client may have disappeared
+/// without closing the connection.
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
-/// A read that may wait.
+/// A long-poll read request.
 pub(crate) struct LongPoll {
     pub(super) read: ReadOp,
     pub(super) ledger: LedgerId,
-    /// The LAC that the client knows.
+    /// The LAC that the client already knows.
     pub(super) after: Option<EntryId>,
     pub(super) timeout: Duration,
 }
 
-/// The waiting reads of a connection.
+/// The waiting long polls of one connection.
 pub(super) struct LongPolls {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     tasks: Mutex<JoinSet<()>>,
 }
 
 impl Default for LongPolls {
     fn default() -> Self {
-        LongPolls { places: Arc::new(Semaphore::new(WAITING_PER_CONNECTION)), tasks: Mutex::default() }
+        LongPolls { permits: Arc::new(Semaphore::new(WAITING_PER_CONNECTION)), tasks: Mutex::default() }
     }
 }
 
-/// A read with a place.
+/// A long poll that is registered with the engine.
 pub(super) struct WaitingPoll {
-    place: Place,
+    guard: WaitGuard,
     timeout: Duration,
     read: ReadOp,
 }
 
-/// Leaves the registry when dropped, which must not happen during a turn.
-struct Place {
+/// A guard for a long poll's registration, which unregisters it when dropped. The guard must not be dropped
+/// during an engine turn, because that would deadlock.
+struct WaitGuard {
     engine: Arc<Engine<Durable>>,
     wait: LacWait,
     woken: bool,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
-impl Place {
+impl WaitGuard {
     async fn event(&mut self) -> LedgerEvent {
-        // The sender is dropped only with the engine.
+        // The sender is dropped without sending only when the engine is dropped.
         let event = (&mut self.wait.event).await.unwrap_or(LedgerEvent::Changed);
         self.woken = true;
         event
     }
 }
 
-impl Drop for Place {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         if !self.woken {
             self.engine.stop_waiting(&self.wait);
@@ -79,52 +83,54 @@ impl Drop for Place {
 }
 
 impl LongPolls {
-    /// A place for a read; gives the read back when it need not wait, or cannot.
-    pub(super) fn enter(
+    /// Registers a long poll with the engine. Returns the read in `Err` if it need not wait or a limit is
+    /// reached.
+    pub(super) fn register(
         &self,
         shared: &Shared,
         turn: &mut Turn<'_, Durable>,
         poll: LongPoll,
     ) -> Result<WaitingPoll, ReadOp> {
         let LongPoll { read, ledger, after, timeout } = poll;
-        let permit = |places: &Arc<Semaphore>| places.clone().try_acquire_owned().ok();
-        let Some(_permits) = permit(&self.places).zip(permit(&shared.long_polls)) else { return Err(read) };
+        let permit = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
+        let Some(_permits) = permit(&self.permits).zip(permit(&shared.long_polls)) else { return Err(read) };
         let Some(wait) = turn.wait_for_lac(ledger, after) else { return Err(read) };
         let (engine, _permits) = (shared.engine.clone(), _permits.into());
-        let place = Place { engine, wait, woken: false, _permits };
-        Ok(WaitingPoll { place, timeout: timeout.min(WAIT_MAX), read })
+        let guard = WaitGuard { engine, wait, woken: false, _permits };
+        Ok(WaitingPoll { guard, timeout: timeout.min(TIMEOUT_MAX), read })
     }
 
-    /// Spawns tasks that wait and then answer. Must not be called during a turn.
+    /// Spawns one task per long poll, which waits and then sends the response. Must not be called during an
+    /// engine turn.
     pub(super) fn wait(&self, shared: &Arc<Shared>, peer: &Arc<Peer>, waiting: Vec<WaitingPoll>) {
-        let mut tasks = self.tasks.lock().expect("nothing panics while holding the tasks");
+        let mut tasks = self.tasks.lock().expect("the long-poll task lock is not poisoned");
         while tasks.try_join_next().is_some() {}
         for waiting in waiting {
             tasks.spawn(wait(shared.clone(), peer.clone(), waiting));
         }
     }
 
-    /// Ends all waiting without an answer; returns when nothing waits any more.
+    /// Cancels all waiting long polls without responding, and waits for their tasks to end.
     pub(super) async fn close(&self) {
         let mut tasks =
-            std::mem::take(&mut *self.tasks.lock().expect("nothing panics while holding the tasks"));
+            std::mem::take(&mut *self.tasks.lock().expect("the long-poll task lock is not poisoned"));
         tasks.shutdown().await;
     }
 }
 
 async fn wait(shared: Arc<Shared>, peer: Arc<Peer>, waiting: WaitingPoll) {
-    let WaitingPoll { mut place, timeout, mut read } = waiting;
+    let WaitingPoll { mut guard, timeout, mut read } = waiting;
     tokio::select! {
         biased;
-        event = place.event() => {
+        event = guard.event() => {
             if event == LedgerEvent::LacMoved {
                 read.lac_moved(shared.clock.unix_ms());
             }
         }
         () = shared.clock.sleep(timeout) => {}
     }
-    let ledger = place.wait.ledger;
-    drop(place);
+    let ledger = guard.wait.ledger;
+    drop(guard);
     let mut batch = Batch::new(shared, peer);
     batch.push(Request::Read { read, ledger, fence: Fence::No });
     batch.apply().await;

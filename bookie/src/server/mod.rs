@@ -1,8 +1,8 @@
-//! The BookKeeper wire protocol, V2 and V3, over sockets: from frames to the engine and back. The bookie starts it on a
-//! bound listener and ends it. It must never decide whether an entry may be stored or is absent: the engine does.
+//! Serves the BookKeeper wire protocol, V2 and V3: decodes requests from sockets, passes them to the engine
+//! and sends the responses. The bookie starts the server on a bound listener and stops it. The server must
+//! never decide whether an entry may be stored or is absent; only the engine decides that.
 
 mod admission;
-mod answer;
 mod batch;
 mod connection;
 mod durable;
@@ -12,6 +12,7 @@ mod long_poll;
 mod outbound;
 mod read_queue;
 mod receiver;
+mod reply;
 mod stepped;
 mod tally;
 mod v2;
@@ -37,45 +38,45 @@ use self::read_queue::ReadQueue;
 pub(crate) use self::stepped::{Call, SteppedServer};
 use crate::engine::Engine;
 
-/// Pause after a failed accept, so that a lasting cause does not take a whole core.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, so that a persistent error does not cause a busy loop.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Limits of a server.
+/// The frame size, memory and connection limits of the server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) frame_bytes_max: usize,
-    /// Large frames being received plus answers being sent, of all connections.
+    /// Memory budget for large frames being received plus responses being sent, across all connections.
     pub(crate) in_flight_bytes_max: usize,
     pub(crate) connections_max: usize,
 }
 
-/// How connections are upgraded.
+/// The settings for upgrading connections to TLS.
 pub(crate) struct Tls {
     pub(crate) server: Arc<TlsServer>,
-    /// Requests are taken over TLS only.
+    /// Whether requests are accepted only over TLS.
     pub(crate) required: bool,
-    /// Set: only superusers are served.
+    /// The authenticator for client certificates. If this is set, only superusers are served.
     pub(crate) authenticator: Option<Arc<Authenticator>>,
 }
 
-/// What all connections share.
+/// The state shared by all connections.
 pub(crate) struct Shared {
     engine: Arc<Engine<Durable>>,
     clock: SharedClock,
     limits: Limits,
-    /// `None`: plain connections only.
+    /// The TLS settings, or `None` if only plaintext connections are supported.
     tls: Option<Tls>,
-    /// For frames being received that take more than an ordinary read.
+    /// Memory budget for incoming frames that are larger than one ordinary socket read.
     frame_bytes: ByteBudget,
-    /// For entries in answers that are not yet sent. A budget of its own: clients that are slow to take their answers
-    /// must not keep others from sending.
-    answer_bytes: ByteBudget,
-    /// Places for long polls.
+    /// Memory budget for the entries in unsent responses. The budget is separate from `frame_bytes`, so that
+    /// clients that read their responses slowly do not prevent other clients from sending.
+    reply_bytes: ByteBudget,
+    /// Permits that limit the number of waiting long polls.
     long_polls: Arc<Semaphore>,
-    /// Admits blocking disk jobs.
+    /// Permits that limit the number of concurrent blocking disk jobs.
     disk_jobs: Semaphore,
-    /// Connections without TLS where it is required.
-    plain_refused: Refusals,
+    /// Limits the rate of log lines about plaintext connections that are rejected because TLS is required.
+    plaintext_rejections: Refusals,
     closing: watch::Sender<bool>,
 }
 
@@ -87,16 +88,16 @@ impl Shared {
             limits,
             tls,
             frame_bytes: ByteBudget::new(limits.in_flight_bytes_max / 2),
-            answer_bytes: ByteBudget::new(limits.in_flight_bytes_max / 2),
+            reply_bytes: ByteBudget::new(limits.in_flight_bytes_max / 2),
             long_polls: Arc::new(Semaphore::new(long_poll::WAITING_MAX)),
             disk_jobs: Semaphore::new(read_queue::DISK_JOBS_MAX),
-            plain_refused: Refusals::default(),
+            plaintext_rejections: Refusals::default(),
             closing: watch::channel(false).0,
         }
     }
 }
 
-/// What the server keeps of a connection.
+/// The server's state for one client connection.
 pub(crate) struct Peer {
     name: String,
     outbound: Arc<Outbound>,
@@ -110,14 +111,14 @@ impl Peer {
     }
 }
 
-/// A serving listener.
+/// A running BookKeeper protocol server.
 pub(crate) struct Server {
     shared: Arc<Shared>,
     accepting: JoinHandle<()>,
 }
 
 impl Server {
-    /// Serves `listener` until closed.
+    /// Starts serving connections from `listener` until the server is closed.
     pub(crate) fn start(
         engine: Arc<Engine<Durable>>,
         limits: Limits,
@@ -130,7 +131,7 @@ impl Server {
         Server { shared, accepting }
     }
 
-    /// Begins what [`Server::close`] does, without waiting for it.
+    /// Starts closing the server like [`Server::close`], but does not wait.
     pub(crate) fn abort(&self) {
         self.shared.closing.send_replace(true);
     }
@@ -138,13 +139,13 @@ impl Server {
     /// Stops accepting, closes every connection and waits until no request is in progress.
     pub(crate) async fn close(self) {
         self.shared.closing.send_replace(true);
-        // A panic there has been reported by the panic hook.
+        // If the task panicked, the panic hook has already reported it.
         let _ = self.accepting.await;
     }
 }
 
-/// Waits until the value is as wanted, or can change no more.
-async fn happened<V>(value: &mut watch::Receiver<V>, wanted: impl FnMut(&V) -> bool) {
+/// Waits until the watched value satisfies `wanted` or the sender is dropped.
+async fn wait_until<V>(value: &mut watch::Receiver<V>, wanted: impl FnMut(&V) -> bool) {
     let _ = value.wait_for(wanted).await;
 }
 
@@ -153,35 +154,37 @@ async fn accept(shared: Arc<Shared>, listener: Box<dyn Listener>) {
     let mut closing = shared.closing.subscribe();
     let mut failure = shared.engine.failure();
     let connections_max = shared.limits.connections_max;
-    // Logged once, not for each of thousands of connections.
-    let mut refusing = false;
+    // This flag makes the warning appear once, instead of once for each rejected connection.
+    let mut rejecting = false;
     loop {
         tokio::select! {
             biased;
-            () = happened(&mut closing, |closing| *closing) => break,
-            // Nothing is answered any more, not even from memory: clients must turn to other bookies.
-            () = happened(&mut failure, Option::is_some) => {
+            () = wait_until(&mut closing, |closing| *closing) => break,
+            // After a fatal error, stop serving even reads from memory, so that clients switch to other
+            // bookies.
+            () = wait_until(&mut failure, Option::is_some) => {
                 shared.closing.send_replace(true);
                 break;
             }
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok(stream) if connections.len() < connections_max => {
-                    refusing = false;
+                    rejecting = false;
                     connections.spawn(connection::serve(shared.clone(), stream));
                 }
                 Ok(stream) => {
-                    if !std::mem::replace(&mut refusing, true) {
+                    if !std::mem::replace(&mut rejecting, true) {
                         tracing::warn!(
                             peer = %stream.peer, connections_max,
-                            "refusing connections: there are as many as allowed"
+                            "the connection limit is reached; rejecting new connections until others close"
                         );
                     }
                 }
-                // Out of file descriptors, or the peer has left already. Open connections are served on.
+                // The process is out of file descriptors, or the peer has already disconnected. Existing
+                // connections are still served.
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    shared.clock.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "could not accept a connection; retrying after a short delay");
+                    shared.clock.sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

@@ -1,8 +1,8 @@
-//! What one connection has to send, and how many bytes it owes.
+//! Queues the responses of one connection, and counts its pending bytes for backpressure.
 //!
-//! Any thread queues responses. The connection's task writes them or, for a few bytes, the thread that queued them.
-//! Queueing does not wake the task: the caller does, once, after everything for this connection is queued, so that the
-//! answers of one synced batch leave in one write.
+//! Any thread may queue responses. The connection's writer task sends them, except that the queueing thread
+//! may send a few bytes itself. Queueing does not wake the task. The caller wakes it once after queueing
+//! everything, so that the responses of one synced batch go out in one write.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -16,50 +16,56 @@ use magnetar_common::net::WriteHalf;
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
-use super::answer::Answer;
+use super::reply::Reply;
 
-/// Nothing is received from a connection that owes more than this (adds not yet durable plus answers not yet written):
-/// more than a fast disk syncs at once, and small against the write cache of a bookie with several clients.
-const OWED_BYTES_MAX: usize = 16 << 20;
+/// Maximum pending bytes of a connection (adds not yet durable plus responses not yet sent) before the server
+/// stops reading from it. This is more than a fast disk syncs at once, and small compared with the write
+/// cache that several clients share.
+const PENDING_BYTES_MAX: usize = 16 << 20;
 
-/// No entries are read for a connection that has more than this to send: enough for a fast network while the next ones
-/// are read. Far below what a connection may owe, so that a slow reader does not hold up its adds.
+/// Maximum unsent response bytes of a connection before the server stops reading entries for it. This keeps a
+/// fast network busy while more entries are read. It is far below [`PENDING_BYTES_MAX`], so that a slow reader
+/// does not block its own adds.
 const UNSENT_BYTES_MAX: usize = 4 << 20;
 
-/// Bodies below this are copied behind their header: cheaper than one more slice in a vectored write.
+/// Size below which an entry body is copied into the buffer after its header, which is cheaper than an extra
+/// slice in a vectored write.
 const COPY_BYTES_MAX: usize = 2 << 10;
 
-/// A buffer of copied bytes is closed at this size: growing it further would move all of it.
+/// Size at which the copy buffer is frozen and a new buffer is started, because growing it would copy all its
+/// content.
 const TAIL_BYTES_MAX: usize = 64 << 10;
 
-/// Larger answers are left to the connection's task, so that the calling thread does not copy them.
+/// Maximum number of bytes that the queueing thread writes to the socket itself. Larger responses are left to
+/// the connection's writer task.
 const WRITE_NOW_BYTES_MAX: usize = 2 << 10;
 
-/// Bytes to write, in order.
+/// The encoded responses that are waiting to be written to the socket, in order.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Ready chunks, before `tail`.
+    /// Complete chunks, which are written before `tail`.
     chunks: VecDeque<Bytes>,
     tail: BytesMut,
-    /// The share of the server's budget that bodies among the chunks take.
+    /// The share of the server's response budget held by the queued entry bodies.
     ticket: Option<Ticket>,
-    /// `None` while a thread is writing.
+    /// The socket's write half, or `None` while a thread is writing to it.
     writer: Option<WriteHalf>,
-    /// Threads other than the connection's task may write.
+    /// Whether threads other than the connection's writer task may write to the socket.
     shares_writer: bool,
 }
 
-/// What was taken from a queue, with the socket to write it to.
-pub(super) struct Taken {
+/// The chunks taken from a queue, with the socket to write them to.
+pub(super) struct PendingWrite {
     pub(super) chunks: VecDeque<Bytes>,
-    /// To hold until the chunks are written.
+    /// The response budget of the chunks, which must be held until they are written.
     pub(super) ticket: Option<Ticket>,
     pub(super) writer: WriteHalf,
 }
 
 impl Queue {
-    /// Everything that is queued, with the socket; `None` when nothing is, or another thread writes.
-    fn take(&mut self) -> Option<Taken> {
+    /// Takes all queued bytes together with the socket. Returns `None` if the queue is empty or another
+    /// thread is writing.
+    fn take(&mut self) -> Option<PendingWrite> {
         if self.chunks.is_empty() && self.tail.is_empty() {
             return None;
         }
@@ -69,10 +75,10 @@ impl Queue {
             self.chunks.push_back(tail);
         }
         let chunks = std::mem::take(&mut self.chunks);
-        Some(Taken { chunks, ticket: self.ticket.take(), writer })
+        Some(PendingWrite { chunks, ticket: self.ticket.take(), writer })
     }
 
-    /// Appends what `encode` writes, then `body` unchanged; returns their size.
+    /// Appends the bytes that `encode` writes, followed by `body`, and returns their total size.
     pub(super) fn push(&mut self, encode: impl FnOnce(&mut BytesMut), body: Option<Bytes>) -> usize {
         let before = self.tail.len();
         encode(&mut self.tail);
@@ -104,37 +110,37 @@ impl Queue {
     }
 }
 
-/// See the module.
+/// The outgoing side of one connection: its response queue and its backpressure counters.
 #[derive(Default)]
 pub(super) struct Outbound {
     queue: Mutex<Queue>,
     ready: Notify,
-    /// Bytes of adds that are not durable, and of answers not sent.
-    owed: AtomicUsize,
-    /// Bytes of answers not sent: a part of `owed`.
+    /// Bytes of adds that are not yet durable plus responses that are not yet sent.
+    pending_bytes: AtomicUsize,
+    /// Bytes of responses that are not yet sent. These are included in `pending_bytes`.
     unsent: AtomicUsize,
-    paid: Notify,
+    released: Notify,
     closed: AtomicBool,
 }
 
 impl Outbound {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("nothing panics while holding an outbound queue")
+        self.queue.lock().expect("the outbound queue lock is not poisoned")
     }
 
-    /// Queues answers; `ticket` is given back once they are sent.
-    pub(super) fn push(&self, answers: impl IntoIterator<Item = Answer>, ticket: Option<Ticket>) {
+    /// Queues responses. `ticket` is released once they have been sent.
+    pub(super) fn push(&self, replies: impl IntoIterator<Item = Reply>, ticket: Option<Ticket>) {
         let mut queue = self.lock();
-        let bytes = answers.into_iter().map(|answer| answer.queue(&mut queue)).sum();
+        let bytes = replies.into_iter().map(|reply| reply.queue(&mut queue)).sum();
         if let Some(ticket) = ticket {
             queue.hold(ticket);
         }
-        // Under the lock, because a writer must not subtract bytes before they are added.
+        // Count the bytes under the lock, so that a writer cannot subtract them before they are added.
         self.count_unsent(bytes);
         drop(queue);
     }
 
-    /// Queues whole frames encoded before.
+    /// Queues response frames that are already encoded.
     pub(super) fn push_frames(&self, frames: &[u8]) {
         let mut queue = self.lock();
         queue.tail.extend_from_slice(frames);
@@ -142,29 +148,32 @@ impl Outbound {
         drop(queue);
     }
 
-    /// Sets the socket to write to. `shared`: threads that call [`Outbound::write_now`] may write, too.
+    /// Sets the socket to write to. If `shared` is true, threads that call [`Outbound::write_now`] may also
+    /// write to it.
     pub(super) fn open(&self, writer: WriteHalf, shared: bool) {
         let mut queue = self.lock();
         (queue.writer, queue.shares_writer) = (Some(writer), shared);
     }
 
-    /// Wakes the task.
+    /// Wakes the connection's writer task.
     pub(super) fn wake(&self) {
         self.ready.notify_one();
     }
 
-    /// Writes what is queued on the calling thread if it is little, no other thread writes and the socket takes it at
-    /// once; wakes the task for the rest. Saves a wake-up when a client waits for its answer. Never blocks.
+    /// Writes the queued bytes on the calling thread if there are few of them, no other thread is writing,
+    /// and the socket accepts them immediately. Wakes the writer task for anything that remains. This saves a
+    /// task wake-up when a client is waiting for its response. Never blocks.
     pub(super) fn write_now(&self) {
         let taken = {
             let mut queue = self.lock();
             let little = queue.chunks.is_empty() && queue.tail.len() <= WRITE_NOW_BYTES_MAX;
             if little && queue.shares_writer && !self.is_closed() { queue.take() } else { None }
         };
-        let Some(Taken { mut chunks, ticket, mut writer }) = taken else { return self.wake() };
-        // No waker is needed: the task tries again whatever is not written here, also after an error.
+        let Some(PendingWrite { mut chunks, ticket, mut writer }) = taken else { return self.wake() };
+        // No waker is needed, because the writer task retries whatever is not written here, even after an
+        // error.
         let mut context = Context::from_waker(Waker::noop());
-        // So little is one chunk.
+        // A queue this small consists of a single chunk.
         let mut left = chunks.pop_front().unwrap_or_default();
         let before = left.len();
         while !left.is_empty() {
@@ -181,81 +190,82 @@ impl Outbound {
                 queue.hold(ticket);
             }
         }
-        self.give_back(queue, writer);
+        self.return_writer(queue, writer);
         self.sent(written);
     }
 
-    /// Ends what [`Outbound::take`] began.
+    /// Returns the socket to the queue after the chunks from [`Outbound::take`] have been written.
     pub(super) fn written(&self, writer: WriteHalf) {
-        self.give_back(self.lock(), writer);
+        self.return_writer(self.lock(), writer);
     }
 
-    fn give_back(&self, mut queue: MutexGuard<'_, Queue>, writer: WriteHalf) {
+    fn return_writer(&self, mut queue: MutexGuard<'_, Queue>, writer: WriteHalf) {
         queue.writer = Some(writer);
         if !queue.chunks.is_empty() || !queue.tail.is_empty() || self.is_closed() {
             self.wake();
         }
     }
 
-    /// Counts bytes that the bookie holds for this connection.
-    pub(super) fn owe(&self, bytes: usize) {
-        self.owed.fetch_add(bytes, Ordering::Relaxed);
+    /// Adds `bytes` to the connection's pending bytes.
+    pub(super) fn add_pending(&self, bytes: usize) {
+        self.pending_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Subtracts what [`Outbound::owe`] added.
-    pub(super) fn pay(&self, bytes: usize) {
-        let before = self.owed.fetch_sub(bytes, Ordering::Relaxed);
-        assert!(before >= bytes, "only what is owed can be paid");
-        if before > OWED_BYTES_MAX && before - bytes <= OWED_BYTES_MAX {
-            self.paid.notify_waiters();
+    /// Subtracts bytes that [`Outbound::add_pending`] added, and wakes waiting tasks when the total drops to the
+    /// limit.
+    pub(super) fn release_pending(&self, bytes: usize) {
+        let before = self.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(before >= bytes, "a connection's pending bytes must not become negative");
+        if before > PENDING_BYTES_MAX && before - bytes <= PENDING_BYTES_MAX {
+            self.released.notify_waiters();
         }
     }
 
     fn count_unsent(&self, bytes: usize) {
-        self.owe(bytes);
+        self.add_pending(bytes);
         self.unsent.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Notes that so many bytes were written.
+    /// Records that `bytes` of responses have been written to the socket.
     pub(super) fn sent(&self, bytes: usize) {
         let before = self.unsent.fetch_sub(bytes, Ordering::Relaxed);
         if before > UNSENT_BYTES_MAX && before - bytes <= UNSENT_BYTES_MAX {
-            self.paid.notify_waiters();
+            self.released.notify_waiters();
         }
-        self.pay(bytes);
+        self.release_pending(bytes);
     }
 
-    /// Waits until the connection owes little enough to take more work.
+    /// Waits until the connection's pending bytes are within [`PENDING_BYTES_MAX`] or the connection is closed.
     pub(super) async fn not_overloaded(&self) {
-        self.until(|| self.owed.load(Ordering::Relaxed) <= OWED_BYTES_MAX).await;
+        self.until(|| self.pending_bytes.load(Ordering::Relaxed) <= PENDING_BYTES_MAX).await;
     }
 
-    /// Whether entries of `bytes` more may be read for this connection.
-    pub(super) fn takes_more(&self, bytes: usize) -> bool {
+    /// Returns whether another `bytes` of entries fit within the connection's limit on unsent bytes.
+    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         self.unsent.load(Ordering::Relaxed) + bytes <= UNSENT_BYTES_MAX
     }
 
-    /// Waits until there is little enough to send.
+    /// Waits until the connection's unsent bytes are within [`UNSENT_BYTES_MAX`] or the connection is closed.
     pub(super) async fn drained(&self) {
-        self.until(|| self.takes_more(0)).await;
+        self.until(|| self.has_capacity(0)).await;
     }
 
     async fn until(&self, condition: impl Fn() -> bool) {
         loop {
-            let paid = self.paid.notified();
-            tokio::pin!(paid);
-            paid.as_mut().enable();
+            let released = self.released.notified();
+            tokio::pin!(released);
+            released.as_mut().enable();
             if condition() || self.is_closed() {
                 return;
             }
-            paid.await;
+            released.await;
         }
     }
 
-    /// Ends writing, and wakes every waiting task.
+    /// Marks the connection as closed and wakes every waiting task.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        self.paid.notify_waiters();
+        self.released.notify_waiters();
         self.ready.notify_one();
     }
 
@@ -263,15 +273,17 @@ impl Outbound {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Waits for something to write; `None` when closed and empty. Give the writer back with [`Outbound::written`].
-    pub(super) async fn take(&self) -> Option<Taken> {
+    /// Waits for bytes to write, and takes them together with the socket. Returns `None` once the connection
+    /// is closed and the queue is empty. The caller must return the socket with [`Outbound::written`].
+    pub(super) async fn take(&self) -> Option<PendingWrite> {
         loop {
             {
                 let mut queue = self.lock();
                 if let Some(taken) = queue.take() {
                     return Some(taken);
                 }
-                // A thread that is writing wakes this task when it is done.
+                // If another thread holds the socket, keep waiting. That thread wakes this task when it
+                // finishes.
                 if self.is_closed() && queue.writer.is_some() {
                     return None;
                 }
@@ -280,7 +292,7 @@ impl Outbound {
         }
     }
 
-    /// The socket of a connection that is over, unless another thread writes.
+    /// Takes the socket of a closed connection. Returns `None` if another thread is writing to it.
     pub(super) fn take_writer(&self) -> Option<WriteHalf> {
         self.lock().writer.take()
     }
@@ -297,7 +309,7 @@ mod tests {
 
     use super::*;
 
-    impl Taken {
+    impl PendingWrite {
         fn bytes(&self) -> Vec<u8> {
             self.chunks.iter().flatten().copied().collect()
         }
@@ -314,24 +326,24 @@ mod tests {
         outbound
     }
 
-    /// Takes so many bytes, then one more at a time whenever it is asked for the second time.
-    struct Narrow {
-        room: usize,
+    /// A test socket that accepts only a limited number of bytes before it reports that it is full.
+    struct LimitedSocket {
+        capacity: usize,
         taken: Arc<Mutex<Vec<u8>>>,
     }
 
-    impl AsyncWrite for Narrow {
+    impl AsyncWrite for LimitedSocket {
         fn poll_write(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
             bytes: &[u8],
         ) -> Poll<std::io::Result<usize>> {
-            let count = bytes.len().min(self.room);
+            let count = bytes.len().min(self.capacity);
             if count == 0 {
-                self.room = 1;
+                self.capacity = 1;
                 return Poll::Pending;
             }
-            self.room -= count;
+            self.capacity -= count;
             self.taken.lock().unwrap().extend_from_slice(&bytes[..count]);
             Poll::Ready(Ok(count))
         }
@@ -346,10 +358,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_full_socket_does_not_take_at_once_is_left_to_the_task_in_order() {
+    async fn bytes_that_a_full_socket_rejects_are_left_to_the_task_in_order() {
         let taken = Arc::new(Mutex::new(Vec::new()));
         let outbound = Outbound::default();
-        outbound.open(Box::new(Narrow { room: 3, taken: taken.clone() }), true);
+        outbound.open(Box::new(LimitedSocket { capacity: 3, taken: taken.clone() }), true);
         outbound.push_frames(b"abcde");
         outbound.write_now();
         assert_eq!(*taken.lock().unwrap(), b"abc");
@@ -357,27 +369,28 @@ mod tests {
         let rest = outbound.take().await.unwrap();
         assert_eq!(rest.bytes(), b"defg");
         outbound.sent(4);
-        // While the task writes, another thread's frames wait for it.
+        // While the writer task holds the socket, frames queued by another thread stay in the queue.
         outbound.push_frames(b"h");
         outbound.write_now();
         assert_eq!(*taken.lock().unwrap(), b"abc");
         outbound.written(rest.writer);
         outbound.write_now();
         assert_eq!(*taken.lock().unwrap(), b"abch");
-        assert_eq!(outbound.owed.load(Ordering::Relaxed), 0);
+        assert_eq!(outbound.pending_bytes.load(Ordering::Relaxed), 0);
         outbound.close();
         assert!(outbound.take().await.is_none());
     }
 
-    /// The writer once paid for a frame between its queueing and its being counted, and brought the connection down.
+    /// Queued bytes must be counted before the writer can send them. Otherwise the pending byte count
+    /// underflows and the connection fails.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn what_is_written_was_owed_before() {
+    async fn bytes_are_counted_as_pending_before_they_are_written() {
         let outbound = Arc::new(opened());
         let pusher = {
             let outbound = outbound.clone();
             std::thread::spawn(move || {
                 for n in 0..20_000usize {
-                    outbound.push([Answer::V2(found(n % 3000))], None);
+                    outbound.push([Reply::V2(found(n % 3000))], None);
                     outbound.wake();
                 }
                 outbound.close();
@@ -392,7 +405,7 @@ mod tests {
         }
         pusher.join().unwrap();
         assert_eq!(written, (0..20_000usize).map(|n| n % 3000 + 28).sum::<usize>());
-        assert_eq!(outbound.owed.load(Ordering::Relaxed), 0);
+        assert_eq!(outbound.pending_bytes.load(Ordering::Relaxed), 0);
         assert_eq!(outbound.unsent.load(Ordering::Relaxed), 0);
     }
 
@@ -403,14 +416,14 @@ mod tests {
         let bodies = [1, COPY_BYTES_MAX].map(|bytes| Bytes::from(vec![8; bytes])).to_vec();
         let batch = Response::BatchRead { code: Code::Ok, ledger_id, first_entry, request_id: 3, bodies };
         let mut responses = vec![found(1), found(COPY_BYTES_MAX), batch, found(0)];
-        // More than fits in one piece of memory, with a body between that is not copied.
+        // These responses exceed one copy buffer, and include a large body that is not copied.
         responses.extend((0..300).map(|n| found(if n == 200 { COPY_BYTES_MAX } else { 1000 + n })));
         let mut expected = BytesMut::new();
         for response in &responses {
             encode_response(response, &mut expected);
         }
         expected.extend_from_slice(b"frames");
-        outbound.push(responses.into_iter().map(Answer::V2), None);
+        outbound.push(responses.into_iter().map(Reply::V2), None);
         outbound.push_frames(b"frames");
         assert_eq!(outbound.take().await.unwrap().bytes(), expected);
     }
@@ -418,8 +431,8 @@ mod tests {
     #[tokio::test]
     async fn the_budget_is_free_again_when_the_answers_are_written() {
         let (outbound, budget) = (opened(), ByteBudget::new(1 << 20));
-        outbound.push([Answer::V2(found(5000))], budget.try_acquire(5000));
-        outbound.push([Answer::V2(found(3000))], budget.try_acquire(3000));
+        outbound.push([Reply::V2(found(5000))], budget.try_acquire(5000));
+        outbound.push([Reply::V2(found(3000))], budget.try_acquire(3000));
         let taken = outbound.take().await.unwrap();
         assert!(budget.used() >= 8000);
         drop(taken);

@@ -1,5 +1,6 @@
-//! Reads that wait for the disk, or for a durable fence. Each connection has a queue of its own, so that a slow disk
-//! holds up neither its adds and cached reads nor other connections.
+//! Queues the reads that must wait for the disk or for a fence to become durable. Each connection has its own
+//! queue, so that a slow disk read delays neither that connection's adds and cached reads nor other
+//! connections.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -8,72 +9,75 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::Shared;
-use super::answer::{Answer, ReadOp, answer_from_disk};
 use super::outbound::Outbound;
+use super::reply::{ReadOp, Reply, read_from_disk};
 use crate::metrics::RequestKind;
 
-/// Reads that may wait in a queue; from a client that sends more nothing is received until some are answered.
+/// Maximum number of reads in one connection's queue. When the queue is full, the server stops reading from
+/// that connection.
 const WAITING_MAX: usize = 4096;
 
-/// Bytes of answers made in one blocking job; then the connection is checked again.
+/// Maximum response bytes produced by one blocking job. The connection's backpressure is checked between
+/// jobs.
 const JOB_BYTES: usize = 1 << 20;
 
-/// Disk jobs of all connections at once: enough for one NVMe device, and few blocking threads.
+/// Maximum number of concurrent disk jobs across all connections. This is enough for one NVMe device and
+/// needs few blocking threads.
 pub(super) const DISK_JOBS_MAX: usize = 8;
 
-/// A read in a queue, and what it counts as.
-pub(crate) struct Waiting {
+/// A queued read, with the category under which it is counted in the metrics.
+pub(crate) struct QueuedRead {
     pub(super) read: ReadOp,
     pub(super) kind: RequestKind,
-    /// When it was received.
+    /// The time at which the request was received.
     pub(super) since: Duration,
 }
 
 #[derive(Default)]
 pub(super) struct ReadQueue {
-    waiting: Mutex<VecDeque<Waiting>>,
+    waiting: Mutex<VecDeque<QueuedRead>>,
     added: Notify,
     taken: Notify,
 }
 
 impl ReadQueue {
-    /// Queues reads and wakes the task that answers them.
-    pub(super) fn push(&self, reads: impl IntoIterator<Item = Waiting>) {
-        self.waiting.lock().expect("nothing panics while holding a read queue").extend(reads);
+    /// Queues reads and wakes the task that executes them.
+    pub(super) fn push(&self, reads: impl IntoIterator<Item = QueuedRead>) {
+        self.waiting.lock().expect("the read queue lock is not poisoned").extend(reads);
         self.added.notify_one();
     }
 
     fn len(&self) -> usize {
-        self.waiting.lock().expect("nothing panics while holding a read queue").len()
+        self.waiting.lock().expect("the read queue lock is not poisoned").len()
     }
 
-    /// Waits until the queue takes more.
+    /// Waits until the queue has capacity or the connection is closed.
     pub(super) async fn not_full(&self, outbound: &Outbound) {
         while self.len() >= WAITING_MAX && !outbound.is_closed() {
             self.taken.notified().await;
         }
     }
 
-    /// Wakes the waiting tasks, which then see that the connection is closed.
+    /// Wakes the waiting tasks so that they notice that the connection is closed.
     pub(super) fn close(&self) {
         self.added.notify_one();
         self.taken.notify_one();
     }
 
-    /// Answers the reads that wait, on the calling thread. Blocks.
-    pub(super) fn answer_at_once(&self, shared: &Shared, outbound: &Outbound) {
+    /// Executes all queued reads on the calling thread and queues their responses. Blocks on disk I/O.
+    pub(super) fn run_blocking(&self, shared: &Shared, outbound: &Outbound) {
         let mut reads =
-            std::mem::take(&mut *self.waiting.lock().expect("nothing panics while holding a read queue"));
+            std::mem::take(&mut *self.waiting.lock().expect("the read queue lock is not poisoned"));
         while !reads.is_empty() {
-            outbound.push(answer_from_disk(shared, &mut reads, JOB_BYTES, || false), None);
+            outbound.push(read_from_disk(shared, &mut reads, JOB_BYTES, || false), None);
         }
     }
 
-    /// Answers reads until the connection is closed.
+    /// Executes queued reads and queues their responses until the connection is closed.
     pub(super) async fn run(self: Arc<Self>, shared: Arc<Shared>, outbound: Arc<Outbound>) {
         loop {
             let mut reads =
-                std::mem::take(&mut *self.waiting.lock().expect("nothing panics while holding a read queue"));
+                std::mem::take(&mut *self.waiting.lock().expect("the read queue lock is not poisoned"));
             if outbound.is_closed() {
                 return;
             }
@@ -92,32 +96,33 @@ impl ReadQueue {
     }
 }
 
-/// Answers some of `reads` on a blocking thread and gives back the rest; `None` when the runtime ends.
+/// Executes some of `reads` on a blocking thread and returns the rest. Returns `None` if the runtime is
+/// shutting down.
 async fn job(
     shared: &Arc<Shared>,
     outbound: &Arc<Outbound>,
-    mut reads: VecDeque<Waiting>,
-) -> Option<VecDeque<Waiting>> {
-    let mut ticket = shared.answer_bytes.acquire(JOB_BYTES).await;
+    mut reads: VecDeque<QueuedRead>,
+) -> Option<VecDeque<QueuedRead>> {
+    let mut ticket = shared.reply_bytes.acquire(JOB_BYTES).await;
     let _permit = shared.disk_jobs.acquire().await.ok()?;
     let job = {
         let (shared, outbound) = (shared.clone(), outbound.clone());
         tokio::task::spawn_blocking(move || {
-            let answers = answer_from_disk(&shared, &mut reads, JOB_BYTES, || outbound.is_closed());
+            let replies = read_from_disk(&shared, &mut reads, JOB_BYTES, || outbound.is_closed());
             if outbound.is_closed() {
                 reads.clear();
             }
-            (reads, answers)
+            (reads, replies)
         })
     };
-    let (reads, answers) = job.await.ok()?;
-    let bytes: usize = answers.iter().map(Answer::body_bytes).sum();
+    let (reads, replies) = job.await.ok()?;
+    let bytes: usize = replies.iter().map(Reply::body_bytes).sum();
     if bytes > JOB_BYTES {
-        // The last answer's size was not known before. Few connections can wait here, because each holds one of the
-        // disk jobs.
-        ticket.merge(shared.answer_bytes.acquire(bytes - JOB_BYTES).await);
+        // The last response exceeded the budget acquired in advance, so acquire the difference. Only a few
+        // connections can wait here, because each holds a disk job permit.
+        ticket.merge(shared.reply_bytes.acquire(bytes - JOB_BYTES).await);
     }
     ticket.keep(bytes);
-    outbound.push(answers, Some(ticket));
+    outbound.push(replies, Some(ticket));
     Some(reads)
 }

@@ -1,4 +1,4 @@
-//! Receives a connection's requests from its socket, within the server's memory for large frames.
+//! Receives a connection's requests from its socket, within the server's memory budget for large frames.
 
 use std::io;
 use std::time::Duration;
@@ -13,44 +13,47 @@ use super::Shared;
 use super::batch::Request;
 use super::inbound::{BadRequest, Inbound};
 
-/// A peer that takes no answers for so long, or does not finish a large frame, is disconnected: the memory that it
-/// holds is missing to others.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
+/// Timeout after which a peer is disconnected if it does not read its responses or does not finish sending a
+/// large frame. Such a peer holds memory that other connections need.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why the server closes a connection.
+/// The reason why the server closes a connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum ConnectionError {
     #[error("{0}")]
     Request(#[from] BadRequest),
-    #[error("a frame did not arrive within {} s", STALL_MAX.as_secs())]
-    Slow,
+    #[error("the client did not finish sending a large frame within {} s", STALL_TIMEOUT.as_secs())]
+    FrameTimeout,
     #[error("the TLS handshake failed: {0}")]
     Handshake(io::Error),
-    #[error("there was more in plain text after the request for TLS")]
+    #[error("the client sent more plaintext data after requesting TLS")]
     BytesBeforeTls,
-    #[error("this bookie is configured to take requests over TLS only")]
+    #[error("this bookie is configured to accept requests over TLS only")]
     TlsRequired,
     #[error("the peer did not authenticate in time")]
-    Overdue,
+    AuthenticationTimeout,
     #[error("{0}")]
     Rejected(#[from] Rejected),
-    #[error("role {0:?} is no superuser; name brokers, bookies and operators in --superusers")]
+    #[error(
+        "role {0:?} is not a superuser; list the roles of brokers, bookies and operators in --superusers"
+    )]
     Forbidden(String),
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
-/// See the module.
+/// The incoming side of one connection: its socket and its request decoder.
 pub(super) struct Receiver {
     reader: ReadHalf,
     inbound: Inbound,
-    /// What the frame being received holds, when it takes more than an ordinary read.
+    /// The memory budget and the deadline of the frame being received, if that frame is larger than one
+    /// ordinary read.
     large_frame: Option<LargeFrame>,
 }
 
 struct LargeFrame {
     _ticket: Ticket,
-    too_late: BoxFuture<'static, ()>,
+    deadline: BoxFuture<'static, ()>,
 }
 
 impl Receiver {
@@ -58,8 +61,9 @@ impl Receiver {
         Receiver { reader, inbound: Inbound::new(frame_bytes_max), large_frame: None }
     }
 
-    /// Reads once; false when the peer has closed the connection. Waits until the server has memory for what arrives.
-    pub(super) async fn receive(&mut self, shared: &Shared) -> Result<bool, Broken> {
+    /// Reads once from the socket. Returns false if the peer has closed the connection. For a large frame,
+    /// first waits for the server's memory budget.
+    pub(super) async fn receive(&mut self, shared: &Shared) -> Result<bool, ConnectionError> {
         let Some(bytes) = self.inbound.large_frame() else {
             return Ok(self.reader.read_buf(self.inbound.space()).await? > 0);
         };
@@ -67,28 +71,28 @@ impl Receiver {
             Some(begun) => begun,
             none => {
                 let _ticket = shared.frame_bytes.acquire(bytes).await;
-                none.insert(LargeFrame { _ticket, too_late: shared.clock.sleep(STALL_MAX) })
+                none.insert(LargeFrame { _ticket, deadline: shared.clock.sleep(STALL_TIMEOUT) })
             }
         };
         tokio::select! {
             biased;
             received = self.reader.read_buf(self.inbound.space()) => Ok(received? > 0),
-            () = &mut large_frame.too_late => Err(Broken::Slow),
+            () = &mut large_frame.deadline => Err(ConnectionError::FrameTimeout),
         }
     }
 
-    /// The next request among what was received.
+    /// Decodes the next request from the received bytes, if a complete request has arrived.
     pub(super) fn next(&mut self) -> Result<Option<Request>, BadRequest> {
         self.inbound.next()
     }
 
-    /// Releases the memory of the large frame: its request was applied.
+    /// Releases the memory budget of a large frame after its request has been applied.
     pub(super) fn done(&mut self) {
         self.large_frame = None;
     }
 
-    /// Gives the socket back for the upgrade to TLS; an error when more has arrived than the request for it.
-    pub(super) fn into_reader(self) -> Result<ReadHalf, Broken> {
-        if self.inbound.is_empty() { Ok(self.reader) } else { Err(Broken::BytesBeforeTls) }
+    /// Returns the socket for the TLS upgrade. Fails if any bytes arrived after the TLS request.
+    pub(super) fn into_reader(self) -> Result<ReadHalf, ConnectionError> {
+        if self.inbound.is_empty() { Ok(self.reader) } else { Err(ConnectionError::BytesBeforeTls) }
     }
 }

@@ -1,5 +1,5 @@
-//! The server without sockets and tasks, for simulations: each request goes through the code that serves connections, and
-//! the caller decides when its answer is looked for.
+//! Runs the server without sockets or tasks, for simulations. Each request goes through the same code as a
+//! real connection, and the caller decides when to poll for the response.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use super::batch::Batch;
 use super::{Durable, Limits, Peer, Shared, v2};
 use crate::engine::Engine;
 
-/// Far above what one request takes.
+/// Limits that are far above what a single simulated request needs.
 const LIMITS: Limits = Limits { frame_bytes_max: 1 << 20, in_flight_bytes_max: 64 << 20, connections_max: 1 };
 
-/// See the module.
+/// A server that a simulation drives one request at a time.
 pub(crate) struct SteppedServer(Arc<Shared>);
 
-/// A connection that sends one request.
+/// A simulated connection that carries a single request.
 pub(crate) struct Call(Arc<Peer>);
 
 impl SteppedServer {
@@ -30,7 +30,8 @@ impl SteppedServer {
         &self.0.engine
     }
 
-    /// Applies the V2 request in `frame`; `None` when it makes no sense. An add for which there is no room is refused.
+    /// Applies the V2 request in `frame`. Returns `None` if the frame cannot be decoded. An add is rejected
+    /// if the write cache is full.
     pub(crate) fn call(&self, frame: Bytes) -> Option<Call> {
         let request = v2::parse(frame).ok()?;
         let peer = Arc::new(Peer::new(String::new()));
@@ -41,13 +42,13 @@ impl SteppedServer {
         Some(Call(peer))
     }
 
-    /// The answer, if the request has one by now.
-    pub(crate) fn answer(&self, call: &Call) -> Option<Response> {
+    /// Returns the response to `call`, if it is ready.
+    pub(crate) fn reply(&self, call: &Call) -> Option<Response> {
         let Peer { outbound, reads, .. } = &*call.0;
-        reads.answer_at_once(&self.0, outbound);
+        reads.run_blocking(&self.0, outbound);
         let chunks = outbound.take().now_or_never()??.chunks;
         let mut frame: Bytes = chunks.iter().flat_map(|chunk| chunk.iter().copied()).collect();
         frame.advance(size_of::<u32>());
-        Some(decode_response(frame).expect("the server's answers are well-formed"))
+        Some(decode_response(frame).expect("the server encodes valid responses"))
     }
 }

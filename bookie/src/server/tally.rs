@@ -1,24 +1,25 @@
-//! Counts the requests of one turn together, so that metrics cost a turn, not a request.
+//! Accumulates the request metrics of one engine turn, so that the shared counters are updated once per turn
+//! instead of once per request.
 
 use std::time::Duration;
 
-use super::answer::{Answer, ReadOp};
-use super::read_queue::Waiting;
+use super::read_queue::QueuedRead;
+use super::reply::{ReadOp, Reply};
 use crate::metrics::{Counts, Metrics, RequestKind};
 
-/// See the module. The times are those of [`Metrics::now`].
+/// The request counts of one engine turn. All times come from [`Metrics::now`].
 pub(crate) struct Tally {
     received: Duration,
-    /// When there was room for the adds.
+    /// The time at which write cache capacity was acquired for the adds.
     begun: Duration,
-    /// Succeed once they are durable.
+    /// Requests that count as successful once the turn is durable.
     durable: Counts,
-    /// Answered at once.
+    /// Requests that got an immediate response, by outcome.
     succeeded: Counts,
     failed: Counts,
-    /// Bytes of the adds accepted.
+    /// Total bytes of the accepted adds.
     bytes: u64,
-    /// Bytes of entries answered at once.
+    /// Total bytes of the entries in immediate responses.
     read_bytes: u64,
 }
 
@@ -41,22 +42,22 @@ impl Tally {
         self.durable.add(kind);
     }
 
-    pub(super) fn now(&mut self, kind: RequestKind, answer: &Answer) {
-        if answer.is_ok() {
+    pub(super) fn now(&mut self, kind: RequestKind, reply: &Reply) {
+        if reply.is_ok() {
             self.succeeded.add(kind)
         } else {
             self.failed.add(kind)
         }
-        self.read_bytes += answer.body_bytes() as u64;
+        self.read_bytes += reply.body_bytes() as u64;
     }
 
-    /// A read to be answered and counted later.
-    pub(super) fn waiting(&self, read: ReadOp, kind: RequestKind) -> Waiting {
-        Waiting { read, kind, since: self.received }
+    /// Creates a queue item for a read that is executed and counted later.
+    pub(super) fn waiting(&self, read: ReadOp, kind: RequestKind) -> QueuedRead {
+        QueuedRead { read, kind, since: self.received }
     }
 
-    /// Counts what was answered at once.
-    pub(super) fn answered(&self, metrics: &Metrics) {
+    /// Records the metrics of the requests that got an immediate response.
+    pub(super) fn record_immediate(&self, metrics: &Metrics) {
         let elapsed = metrics.now() - self.received;
         metrics.server.succeeded(&self.succeeded, elapsed);
         metrics.server.failed(&self.failed, elapsed);
@@ -64,7 +65,7 @@ impl Tally {
         metrics.server.read_bytes.add(self.read_bytes);
     }
 
-    /// Counts what has become durable.
+    /// Records the metrics of the requests that have become durable.
     pub(super) fn durable(&self, metrics: &Metrics, now: Duration) {
         metrics.server.succeeded(&self.durable, now - self.received);
         metrics.server.added(now - self.begun, self.durable.get(RequestKind::Add));

@@ -1,4 +1,4 @@
-//! Requests of protocol version 2.
+//! Decodes requests of BookKeeper protocol version 2.
 
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -7,14 +7,15 @@ use magnetar_proto_bookkeeper::v2::{MasterKey, PacketError, Request as Packet, R
 use magnetar_proto_bookkeeper::{Code, v3};
 use prost::Message;
 
-use super::answer::{Answer, ReadOp};
 use super::batch::{Fence, Request, Wire};
+use super::reply::{ReadOp, Reply};
 use crate::engine::Add;
 
-/// Entries of one batch read when the client sets no limit: its limit in bytes counts then.
+/// Maximum number of entries in a batch read if the client sets no count limit. The client's byte limit still
+/// applies.
 const BATCH_COUNT_MAX: usize = 1 << 16;
 
-/// Reads one frame.
+/// Decodes one V2 frame into a request.
 pub(super) fn parse(frame: Bytes) -> Result<Request, PacketError> {
     Ok(match decode_request(frame)? {
         Packet::Add { master_key, body, ledger_id, entry_id, flags } => {
@@ -46,7 +47,7 @@ pub(super) fn parse(frame: Bytes) -> Result<Request, PacketError> {
             Request::Read { read, ledger: ledger_id, fence: fence(flags.fencing, master_key) }
         }
         Packet::Auth(_) => {
-            Request::Ready(Answer::V2(Response::Auth(no_authentication().encode_to_vec().into())))
+            Request::Ready(Reply::V2(Response::Auth(no_authentication().encode_to_vec().into())))
         }
     })
 }
@@ -59,12 +60,13 @@ fn fence(fencing: bool, master_key: Option<MasterKey>) -> Fence {
     }
 }
 
-/// What a server without an authentication plugin answers; clients take it as success.
+/// Returns the authentication response that BookKeeper sends when it has no authentication plugin. Clients
+/// treat it as success.
 pub(super) fn no_authentication() -> v3::AuthMessage {
     v3::AuthMessage { auth_plugin_name: "AuthDisabledPlugin".into(), payload: Bytes::new() }
 }
 
-/// The answer to an add.
+/// Builds the V2 response to an add.
 pub(super) fn added(ledger_id: LedgerId, entry_id: EntryId, code: Code) -> Response {
     Response::Add { code, ledger_id, entry_id }
 }

@@ -1,4 +1,4 @@
-//! An engine over files in memory, for tests of what goes on beside serving.
+//! An engine on in-memory storage, for tests of background tasks such as compaction and garbage collection.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -15,7 +15,7 @@ use crate::journal::DeviceOptions;
 pub(crate) const JOURNAL: &str = "/journal";
 pub(crate) const LEDGERS: &str = "/ledgers";
 
-/// The length of the bodies that [`Store::add`] stores.
+/// Size of each entry body that [`Store::add`] stores.
 pub(crate) const BODY_BYTES: usize = 1000;
 
 pub(crate) struct Store {
@@ -23,7 +23,7 @@ pub(crate) struct Store {
     done: mpsc::Receiver<u64>,
 }
 
-/// The body of an entry, told apart from all others also by its `copy`.
+/// Returns the body of an entry. `copy` distinguishes different versions of the same entry.
 pub(crate) fn copy_of(ledger: u64, entry: u64, copy: u8) -> Bytes {
     let mut bytes = BytesMut::from(&body(ledger, entry)[..]);
     bytes.put_bytes(copy, BODY_BYTES - bytes.len());
@@ -60,7 +60,7 @@ impl Store {
         Store { engine: Engine::open(disk, limits, metrics(), complete).unwrap(), done }
     }
 
-    /// Stores a copy of an entry, durably.
+    /// Stores version `copy` of an entry and waits until it is durable.
     pub(crate) fn put(&self, ledger: u64, entry: u64, copy: u8) {
         let room = self.engine.room(2 * BODY_BYTES).now_or_never().flatten();
         let mut turn = self.engine.turn();
@@ -74,20 +74,20 @@ impl Store {
     }
 
     pub(crate) fn flush(&self) {
-        assert!(self.engine.flush_now().unwrap(), "no disk is full");
+        assert!(self.engine.flush_now().unwrap(), "the flush must not run out of disk space");
     }
 
-    /// The entry, `None` when it is truly not there.
+    /// Reads an entry. Returns `None` if the entry is definitely absent.
     pub(crate) fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
             Lookup::Cached(body) => Some(body),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             Lookup::NoEntry | Lookup::NoLedger => None,
-            Lookup::Unknown => panic!("no log is damaged"),
+            Lookup::Unknown => panic!("the lookup reported possible data loss, but no log should be damaged"),
         }
     }
 
-    /// That each of these entries reads as it was added.
+    /// Asserts that each of these entries can be read with the content that it was added with.
     pub(crate) fn holds(&self, ledger: u64, entries: impl IntoIterator<Item = u64>) {
         for entry in entries {
             assert_eq!(self.read(ledger, entry), Some(copy_of(ledger, entry, 0)), "{ledger}:{entry}");
@@ -95,7 +95,7 @@ impl Store {
     }
 }
 
-/// Bytes of all entry logs.
+/// Returns the total size of all entry logs, in bytes.
 pub(crate) fn log_bytes(storage: &Arc<dyn Storage>) -> u64 {
     let logs = super::files(storage, LEDGERS, ".elog");
     logs.iter().map(|path| storage.open(path).unwrap().len().unwrap()).sum()

@@ -1,4 +1,4 @@
-//! The gRPC port: health, reflection and the control service, through generated clients.
+//! Tests the gRPC port (health, reflection and the control service) through generated clients.
 
 use std::collections::BTreeSet;
 
@@ -20,22 +20,22 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::support::{Client, World, add, fence, read};
+use crate::support::{Client, Fixture, add, fence, read};
 
 const SERVICE: &str = "magnetar.bookie.control.v1.BookieControl";
 
-async fn start(world: &World) -> (Bookie, Channel) {
-    let config = Config { grpc: Some("127.0.0.1:0".parse().unwrap()), ..world.config() };
-    let bookie = world.start_with(config).await.unwrap();
-    let address = bookie.grpc_addr().expect("gRPC is served");
+async fn start(fixture: &Fixture) -> (Bookie, Channel) {
+    let config = Config { grpc: Some("127.0.0.1:0".parse().unwrap()), ..fixture.config() };
+    let bookie = fixture.start_with(config).await.unwrap();
+    let address = bookie.grpc_addr().expect("the gRPC port is enabled");
     let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
     (bookie, channel)
 }
 
 #[tokio::test]
-async fn the_bookie_tells_who_and_how_it_is() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+async fn get_info_reports_identity_and_state() {
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut client = Client::connect(&bookie).await;
     for entry in 0..3 {
         client.v2(add(5, entry)).await;
@@ -50,9 +50,9 @@ async fn the_bookie_tells_who_and_how_it_is() {
 }
 
 #[tokio::test]
-async fn every_ledger_is_on_one_page_and_a_fenced_one_says_so() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+async fn every_ledger_is_listed_once_with_its_fence_state() {
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut client = Client::connect(&bookie).await;
     for ledger in 0..25 {
         client.v2(add(ledger, 0)).await;
@@ -67,7 +67,7 @@ async fn every_ledger_is_on_one_page_and_a_fenced_one_says_so() {
         let page = control.list_ledgers(request).await.unwrap().into_inner();
         assert!(page.ledgers.len() <= 10);
         for ledger in page.ledgers {
-            assert!(seen.insert(ledger.ledger_id), "{ledger:?} twice");
+            assert!(seen.insert(ledger.ledger_id), "{ledger:?} is listed twice");
         }
         pages += 1;
         token = page.next_page_token;
@@ -84,19 +84,19 @@ async fn every_ledger_is_on_one_page_and_a_fenced_one_says_so() {
     assert_eq!((ledger.last_entry, ledger.last_add_confirmed), (Some(1), Some(0)));
     let missing = known(&mut control, 99).await.unwrap_err();
     assert_eq!(missing.code(), Code::NotFound);
-    assert!(missing.message().contains("metadata names the bookies"), "{missing}");
+    assert!(missing.message().contains("metadata lists the bookies"), "{missing}");
     bookie.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn logs_are_listed_with_their_contents() {
-    let world = World::new();
+    let fixture = Fixture::new();
     for round in 0..3 {
-        let (bookie, _) = start(&world).await;
+        let (bookie, _) = start(&fixture).await;
         Client::connect(&bookie).await.v2(add(1, round)).await;
         bookie.shutdown().await.unwrap();
     }
-    let (bookie, channel) = start(&world).await;
+    let (bookie, channel) = start(&fixture).await;
     let mut control = BookieControlClient::new(channel);
     let request = ListLogsRequest { page_size: 2, page_token: String::new() };
     let first = control.list_logs(request).await.unwrap().into_inner();
@@ -107,7 +107,7 @@ async fn logs_are_listed_with_their_contents() {
     assert_eq!((&*log.dir, log.entries, log.damaged), ("/ledgers", Some(1), false));
     assert_eq!(log.live_entries, Some(1));
     let path = format!("/ledgers/{:016x}.elog", log.log_id);
-    assert_eq!(log.bytes, world.storage.read(path.as_ref()).unwrap().len() as u64);
+    assert_eq!(log.bytes, fixture.storage.read(path.as_ref()).unwrap().len() as u64);
     let ledger = control.get_ledger(GetLedgerRequest { ledger_id: 1 }).await.unwrap().into_inner().ledger;
     assert!(matches!(ledger, Some(Ledger { last_entry: Some(2), runs: 3, .. })), "{ledger:?}");
     let live: Option<u64> = first.logs.iter().chain(&last.logs).map(|log| log.live_bytes).sum();
@@ -116,9 +116,9 @@ async fn logs_are_listed_with_their_contents() {
 }
 
 #[tokio::test]
-async fn pages_that_cannot_be_are_refused_with_advice() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+async fn invalid_page_requests_are_rejected_with_advice() {
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut control = BookieControlClient::new(channel);
     let request = ListLedgersRequest { page_size: 10_001, page_token: String::new() };
     let refused = control.list_ledgers(request).await.unwrap_err();
@@ -128,9 +128,12 @@ async fn pages_that_cannot_be_are_refused_with_advice() {
     );
     let request = ListLogsRequest { page_size: 0, page_token: "tomorrow".into() };
     let refused = control.list_logs(request).await.unwrap_err();
-    assert!(refused.code() == Code::InvalidArgument && refused.message().contains("begin anew"), "{refused}");
+    assert!(
+        refused.code() == Code::InvalidArgument && refused.message().contains("start from the first page"),
+        "{refused}"
+    );
     let request = ListLogsRequest { page_size: 0, page_token: "9".repeat(1 << 20) };
-    assert!(control.list_logs(request).await.is_err(), "longer than any request");
+    assert!(control.list_logs(request).await.is_err(), "an oversized request is rejected");
     bookie.shutdown().await.unwrap();
 }
 
@@ -146,18 +149,18 @@ fn code(response: Response) -> bookkeeper::Code {
 }
 
 #[tokio::test]
-async fn a_wish_to_be_read_only_holds_until_it_is_taken_back_also_over_a_restart() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+async fn the_read_only_flag_survives_a_restart_until_it_is_cleared() {
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut control = BookieControlClient::new(channel);
     let mut client = Client::connect(&bookie).await;
     assert_eq!(code(client.v2(add(1, 0)).await), bookkeeper::Code::Ok);
     let answer = control.set_read_only(SetReadOnlyRequest { read_only: true }).await.unwrap().into_inner();
-    assert_eq!((answer.read_only, &*answer.reasons), (true, &["an operator's wish".to_owned()][..]));
+    assert_eq!((answer.read_only, &*answer.reasons), (true, &["an operator's request".to_owned()][..]));
     assert_eq!(code(client.v2(add(1, 1)).await), bookkeeper::Code::ReadOnly);
     bookie.shutdown().await.unwrap();
 
-    let (bookie, channel) = start(&world).await;
+    let (bookie, channel) = start(&fixture).await;
     let mut control = BookieControlClient::new(channel);
     let mut client = Client::connect(&bookie).await;
     assert_eq!(state(&mut control).await, State::ReadOnly);
@@ -168,16 +171,16 @@ async fn a_wish_to_be_read_only_holds_until_it_is_taken_back_also_over_a_restart
     assert_eq!(code(client.v2(add(1, 1)).await), bookkeeper::Code::Ok);
     bookie.shutdown().await.unwrap();
 
-    let (bookie, channel) = start(&world).await;
+    let (bookie, channel) = start(&fixture).await;
     assert_eq!(state(&mut BookieControlClient::new(channel)).await, State::Writable);
     bookie.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_wish_that_cannot_be_recorded_says_so_and_the_bookie_is_read_only() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
-    world.storage.fail_syncs("/journal".as_ref());
+async fn a_read_only_flag_that_cannot_be_persisted_is_an_error_but_takes_effect() {
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
+    fixture.storage.fail_syncs("/journal".as_ref());
     let mut control = BookieControlClient::new(channel);
     let refused = control.set_read_only(SetReadOnlyRequest { read_only: true }).await.unwrap_err();
     assert!(refused.message().contains("cannot be recorded in /journal"), "{refused}");
@@ -187,8 +190,8 @@ async fn a_wish_that_cannot_be_recorded_says_so_and_the_bookie_is_read_only() {
 
 #[tokio::test]
 async fn a_drained_bookie_takes_no_adds_and_holds_everything_in_logs() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut client = Client::connect(&bookie).await;
     for entry in 0..5 {
         client.v2(add(1, entry)).await;
@@ -197,7 +200,7 @@ async fn a_drained_bookie_takes_no_adds_and_holds_everything_in_logs() {
     let mut progress = control.drain(DrainRequest {}).await.unwrap().into_inner();
     let mut last: Option<(bool, u64, u64)> = None;
     while let Some(report) = progress.message().await.unwrap() {
-        assert!(last.is_none_or(|(done, _, _)| !done), "nothing after the end");
+        assert!(last.is_none_or(|(done, _, _)| !done), "no progress report follows the final one");
         last = Some((report.done, report.write_cache_entries, report.journal_bytes));
     }
     assert_eq!(last, Some((true, 0, 0)));
@@ -210,11 +213,11 @@ async fn a_drained_bookie_takes_no_adds_and_holds_everything_in_logs() {
 
 #[tokio::test]
 async fn every_byte_is_explained_and_undamaged() {
-    let world = World::new();
-    let (bookie, _) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, _) = start(&fixture).await;
     Client::connect(&bookie).await.v2(add(3, 0)).await;
     bookie.shutdown().await.unwrap();
-    let (bookie, channel) = start(&world).await;
+    let (bookie, channel) = start(&fixture).await;
     let mut control = BookieControlClient::new(channel);
     let report = control.explain(ExplainRequest { ledgers_max: 0 }).await.unwrap().into_inner();
     let largest: Vec<_> = report.largest_ledgers.iter().map(|l| (l.ledger_id, l.entries)).collect();
@@ -230,9 +233,9 @@ async fn every_byte_is_explained_and_undamaged() {
 }
 
 #[tokio::test]
-async fn a_sweep_that_is_asked_for_comes_and_drops_nothing_without_its_proof() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+async fn a_triggered_sweep_runs_but_respects_the_grace_period() {
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut client = Client::connect(&bookie).await;
     client.v2(add(1, 0)).await;
     let mut control = BookieControlClient::new(channel);
@@ -240,15 +243,15 @@ async fn a_sweep_that_is_asked_for_comes_and_drops_nothing_without_its_proof() {
     assert_eq!(
         code(client.v2(read(1, Some(0))).await),
         bookkeeper::Code::Ok,
-        "absent for less than the grace"
+        "the ledger has been absent for less than the grace period"
     );
     bookie.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn health_follows_the_bookie_to_its_end() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let mut health = HealthClient::new(channel);
     for service in ["", SERVICE, "writes"] {
         let request = HealthCheckRequest { service: service.into() };
@@ -261,14 +264,18 @@ async fn health_follows_the_bookie_to_its_end() {
         async || writes.message().await.unwrap().map(|answer: HealthCheckResponse| answer.status());
     assert_eq!(writes().await, Some(ServingStatus::Serving));
     bookie.set_read_only(true);
-    assert_eq!(writes().await, Some(ServingStatus::NotServing), "readers are served on");
+    assert_eq!(
+        writes().await,
+        Some(ServingStatus::NotServing),
+        "a read-only bookie is not serving for writes"
+    );
     bookie.set_read_only(false);
     assert_eq!(writes().await, Some(ServingStatus::Serving));
     let mut watch = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     let mut next =
         async || watch.message().await.ok().flatten().map(|answer: HealthCheckResponse| answer.status());
     assert_eq!(next().await, Some(ServingStatus::Serving));
-    world.storage.fail_syncs("/journal".as_ref());
+    fixture.storage.fail_syncs("/journal".as_ref());
     Client::connect(&bookie).await.send_v2(&add(1, 0)).await;
     bookie.failed().await;
     assert_eq!(next().await, Some(ServingStatus::NotServing));
@@ -278,8 +285,8 @@ async fn health_follows_the_bookie_to_its_end() {
 
 #[tokio::test]
 async fn reflection_lists_the_services() {
-    let world = World::new();
-    let (bookie, channel) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, channel) = start(&fixture).await;
     let ask = |message| ServerReflectionRequest { host: String::new(), message_request: Some(message) };
     let questions = [
         ask(MessageRequest::ListServices(String::new())),
@@ -291,7 +298,9 @@ async fn reflection_lists_the_services() {
         .unwrap()
         .into_inner();
     let mut next = async || answers.message().await.unwrap().and_then(|answer| answer.message_response);
-    let Some(MessageResponse::ListServicesResponse(list)) = next().await else { panic!("a list") };
+    let Some(MessageResponse::ListServicesResponse(list)) = next().await else {
+        panic!("expected a list of services")
+    };
     let names: BTreeSet<_> = list.service.into_iter().map(|service| service.name).collect();
     for name in [SERVICE, "grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"] {
         assert!(names.contains(name), "{name} in {names:?}");

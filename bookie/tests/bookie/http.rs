@@ -1,4 +1,4 @@
-//! The HTTP port: metrics, probes and state.
+//! Tests the HTTP port: metrics, health probes and state.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,23 +12,23 @@ use magnetar_proto_bookkeeper::v2::{Flags, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{Client, World, add, add_with, body, fence, http, http_get, read, timers};
+use crate::support::{Client, Fixture, add, add_with, body, fence, http, http_get, read, timers};
 
-async fn start(world: &World) -> (Bookie, SocketAddr) {
-    let config = Config { http: Some("127.0.0.1:0".parse().unwrap()), ..world.config() };
-    let bookie = world.start_with(config).await.unwrap();
-    let http = bookie.http_addr().expect("HTTP is served");
+async fn start(fixture: &Fixture) -> (Bookie, SocketAddr) {
+    let config = Config { http: Some("127.0.0.1:0".parse().unwrap()), ..fixture.config() };
+    let bookie = fixture.start_with(config).await.unwrap();
+    let http = bookie.http_addr().expect("the HTTP port is enabled");
     (bookie, http)
 }
 
-/// The value of a sample, which must be there once.
+/// Scrapes the metrics and returns the value of the sample `name`, which must appear exactly once.
 async fn sample(address: SocketAddr, name: &str) -> f64 {
     let (status, text) = http_get(address, "/metrics").await;
     assert_eq!(status, 200);
     let samples = text.lines().filter(|line| !line.starts_with('#'));
     let mut values = samples.filter_map(|line| line.rsplit_once(' ').filter(|(found, _)| *found == name));
-    let (_, value) = values.next().unwrap_or_else(|| panic!("{name} in {text}"));
-    assert!(values.next().is_none(), "{name} twice");
+    let (_, value) = values.next().unwrap_or_else(|| panic!("{name} is missing from {text}"));
+    assert!(values.next().is_none(), "{name} appears twice");
     value.parse().unwrap()
 }
 
@@ -38,8 +38,8 @@ fn counted(name: &str, success: bool) -> String {
 
 #[tokio::test]
 async fn requests_are_counted_exactly_once_by_their_outcome() {
-    let world = World::new();
-    let (bookie, http) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, http) = start(&fixture).await;
     let mut client = Client::connect(&bookie).await;
     for entry in 0..7 {
         client.v2(add(1, entry)).await;
@@ -61,7 +61,7 @@ async fn requests_are_counted_exactly_once_by_their_outcome() {
     assert_eq!(sample(http, &counted(read, false)).await, 1.0);
     assert_eq!(sample(http, &counted("bookkeeper_server_READ_ENTRY_FENCE_REQUEST", true)).await, 1.0);
     assert_eq!(sample(http, "bookie_READ_BYTES").await, (body(1, 3).len() + body(1, 6).len()) as f64);
-    // The one that is not there, and neither of the two that are.
+    // Only the read of the missing entry is a cache miss. The reads of the two existing entries are hits.
     assert_eq!(sample(http, "bookie_write_cache_misses").await, 1.0);
     assert_eq!(sample(http, "bookie_ledgers_count").await, 1.0);
     assert_eq!(sample(http, "bookie_entries_count").await, 7.0);
@@ -73,11 +73,11 @@ async fn requests_are_counted_exactly_once_by_their_outcome() {
 
 #[tokio::test]
 async fn reads_of_entry_logs_are_counted_with_their_time() {
-    let world = World::new();
-    let (bookie, _) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, _) = start(&fixture).await;
     Client::connect(&bookie).await.v2(add(1, 0)).await;
     bookie.shutdown().await.unwrap();
-    let (bookie, http) = start(&world).await;
+    let (bookie, http) = start(&fixture).await;
     Client::connect(&bookie).await.v2(read(1, Some(0))).await;
     assert_eq!(sample(http, &counted("bookie_read_entrylog_time", true)).await, 1.0);
     assert_eq!(sample(http, &counted("bookkeeper_server_READ_ENTRY_REQUEST", true)).await, 1.0);
@@ -87,9 +87,9 @@ async fn reads_of_entry_logs_are_counted_with_their_time() {
 }
 
 #[tokio::test]
-async fn the_state_is_told_as_upstream_tells_it() {
-    let world = World::new();
-    let (bookie, http) = start(&world).await;
+async fn the_state_uses_bookkeepers_json_format() {
+    let fixture = Fixture::new();
+    let (bookie, http) = start(&fixture).await;
     assert_eq!(http_get(http, "/heartbeat").await, (200, "OK\n".into()));
     assert_eq!(http_get(http, "/api/v1/bookie/is_ready").await, (200, "OK".into()));
     let (status, state) = http_get(http, "/api/v1/bookie/state").await;
@@ -118,10 +118,10 @@ async fn the_state_is_told_as_upstream_tells_it() {
 
 #[tokio::test]
 async fn a_bookie_that_failed_answers_and_is_not_ready() {
-    let world = World::new();
-    let (bookie, http) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, http) = start(&fixture).await;
     let mut client = Client::connect(&bookie).await;
-    world.storage.fail_syncs("/journal".as_ref());
+    fixture.storage.fail_syncs("/journal".as_ref());
     client.send_v2(&add(1, 0)).await;
     bookie.failed().await;
     assert_eq!(http_get(http, "/api/v1/bookie/state").await.0, 200);
@@ -133,7 +133,7 @@ async fn a_bookie_that_failed_answers_and_is_not_ready() {
     assert_eq!(sample(http, sync).await, 1.0);
 }
 
-/// What every probe says of a bookie.
+/// Returns the results of all health probes of a bookie.
 async fn probed(http: SocketAddr) -> ((u16, String), u16, serde_json::Value) {
     let heartbeat = http_get(http, "/heartbeat").await;
     let (_, sanity) = http_get(http, "/api/v1/bookie/sanity").await;
@@ -142,27 +142,27 @@ async fn probed(http: SocketAddr) -> ((u16, String), u16, serde_json::Value) {
 }
 
 #[tokio::test]
-async fn the_heartbeat_says_why_nothing_can_be_stored_and_a_reader_still_finds_the_bookie_ready() {
-    let world = World::new();
-    let (bookie, http) = start(&world).await;
+async fn a_read_only_bookie_fails_the_heartbeat_with_a_reason_but_stays_ready() {
+    let fixture = Fixture::new();
+    let (bookie, http) = start(&fixture).await;
     let sane = |passed: bool| serde_json::json!({ "passed": passed, "readOnly": !passed });
     let (_, ready, sanity) = probed(http).await;
     assert_eq!((ready, sanity), (200, sane(true)));
 
     bookie.set_read_only(true);
     let ((status, reason), ready, sanity) = probed(http).await;
-    assert!(status == 503 && reason.contains("an operator's wish"), "{reason}");
+    assert!(status == 503 && reason.contains("an operator's request"), "{reason}");
     assert_eq!((ready, sanity), (200, sane(false)));
     bookie.set_read_only(false);
 
-    world.storage.set_free(0);
+    fixture.storage.set_free(0);
     while !bookie.mode().is_read_only() {
         tokio::task::yield_now().await;
     }
     let ((status, reason), ready, sanity) = probed(http).await;
     assert!(status == 503 && reason.contains("low disk space: free some"), "{reason}");
     assert_eq!((ready, sanity), (200, sane(false)));
-    world.storage.set_free(1 << 40);
+    fixture.storage.set_free(1 << 40);
     while bookie.mode().is_read_only() {
         tokio::task::yield_now().await;
     }
@@ -170,17 +170,17 @@ async fn the_heartbeat_says_why_nothing_can_be_stored_and_a_reader_still_finds_t
     bookie.shutdown().await.unwrap();
 }
 
-/// Each byte was a sign of life once.
+/// A trickle of request bytes must not reset the idle timeout.
 #[tokio::test]
-async fn a_request_that_comes_byte_by_byte_is_given_up() {
-    let world = World::new();
+async fn a_request_that_arrives_byte_by_byte_times_out() {
+    let fixture = Fixture::new();
     let clock = ManualClock::new();
-    let config = Config { http: Some("127.0.0.1:0".parse().unwrap()), ..world.config() };
-    let bookie = world.start_with_clock(config, &clock).await;
+    let config = Config { http: Some("127.0.0.1:0".parse().unwrap()), ..fixture.config() };
+    let bookie = fixture.start_with_clock(config, &clock).await;
     let mut slow = TcpStream::connect(bookie.http_addr().unwrap()).await.unwrap();
     let mut answer = Vec::new();
     loop {
-        // The bookie may have closed the connection.
+        // The write fails if the bookie has already closed the connection.
         let _ = slow.write_all(b"G").await;
         timers(&clock, 0).await;
         let read = slow.read_to_end(&mut answer).now_or_never();
@@ -188,7 +188,7 @@ async fn a_request_that_comes_byte_by_byte_is_given_up() {
             break;
         }
         clock.advance(Duration::from_secs(1));
-        assert!(clock.now() < Duration::from_secs(600), "it is still open");
+        assert!(clock.now() < Duration::from_secs(600), "the connection is still open");
         tokio::task::yield_now().await;
     }
     bookie.shutdown().await.unwrap();
@@ -196,8 +196,8 @@ async fn a_request_that_comes_byte_by_byte_is_given_up() {
 
 #[tokio::test]
 async fn shutdown_does_not_wait_for_idle_connections() {
-    let world = World::new();
-    let (bookie, address) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, address) = start(&fixture).await;
     assert_eq!(http(address, "PUT", "/heartbeat", "x").await.0, 405);
     let idle = TcpStream::connect(address).await.unwrap();
     bookie.shutdown().await.unwrap();

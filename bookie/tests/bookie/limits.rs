@@ -1,4 +1,5 @@
-//! Clients that take more than their share wait or are disconnected, and other clients do not notice.
+//! Tests that clients that exceed their share of memory are throttled or disconnected without affecting other
+//! clients.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,15 +13,15 @@ use tokio::net::TcpStream;
 
 use crate::support::*;
 
-/// A little more than the bookie's patience.
-const PATIENCE: Duration = Duration::from_secs(31);
+/// A duration slightly longer than the bookie's timeout for stalled connections.
+const PAST_STALL_TIMEOUT: Duration = Duration::from_secs(31);
 
 const LARGE: usize = 900_000;
 
-fn small_config(world: &World) -> Config {
-    let mut config = world.config();
+fn small_config(fixture: &Fixture) -> Config {
+    let mut config = fixture.config();
     config.frame_bytes_max = 1 << 20;
-    // Two large frames at a time.
+    // This budget fits two large frames at a time.
     config.in_flight_bytes_max = 4 << 20;
     config
 }
@@ -34,10 +35,10 @@ async fn stored(client: &mut Client, request: v2::Request) -> bool {
 }
 
 #[tokio::test]
-async fn a_client_that_never_finishes_its_frame_is_given_up_and_holds_up_large_frames_only() {
-    let world = World::new();
+async fn a_client_that_never_finishes_its_frame_times_out_and_delays_only_large_frames() {
+    let fixture = Fixture::new();
     let clock = ManualClock::new();
-    let bookie = world.start_with_clock(small_config(&world), &clock).await;
+    let bookie = fixture.start_with_clock(small_config(&fixture), &clock).await;
     let mut frame = BytesMut::new();
     v2::encode_request(&large_add(1, 0), &mut frame);
     let mut slow = [Client::connect(&bookie).await, Client::connect(&bookie).await];
@@ -48,7 +49,7 @@ async fn a_client_that_never_finishes_its_frame_is_given_up_and_holds_up_large_f
     let mut other = Client::connect(&bookie).await;
     assert!(stored(&mut other, add(2, 0)).await);
     let waiting = tokio::spawn(async move { stored(&mut other, large_add(2, 1)).await });
-    clock.advance(PATIENCE);
+    clock.advance(PAST_STALL_TIMEOUT);
     for client in &mut slow {
         assert_eq!(client.frame().await, None);
     }
@@ -58,8 +59,8 @@ async fn a_client_that_never_finishes_its_frame_is_given_up_and_holds_up_large_f
 
 #[tokio::test]
 async fn large_frames_of_many_clients_take_turns() {
-    let world = World::new();
-    let bookie = world.start_with(small_config(&world)).await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start_with(small_config(&fixture)).await.unwrap();
     let mut clients = tokio::task::JoinSet::new();
     for ledger in 0..12 {
         let mut client = Client::connect(&bookie).await;
@@ -76,11 +77,11 @@ async fn large_frames_of_many_clients_take_turns() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_no_answers_is_given_up_and_holds_up_nobody() {
+async fn a_client_that_reads_no_responses_times_out_without_delaying_others() {
     const READS: usize = 80;
-    let world = World::new();
+    let fixture = Fixture::new();
     let clock = ManualClock::new();
-    let bookie = world.start_with_clock(small_config(&world), &clock).await;
+    let bookie = fixture.start_with_clock(small_config(&fixture), &clock).await;
     let mut stuck = Client::connect(&bookie).await;
     assert!(stored(&mut stuck, large_add(1, 0)).await);
     for _ in 0..READS {
@@ -89,13 +90,13 @@ async fn a_client_that_takes_no_answers_is_given_up_and_holds_up_nobody() {
     timers(&clock, 1).await;
     let mut other = Client::connect(&bookie).await;
     assert!(stored(&mut other, add(2, 0)).await);
-    clock.advance(PATIENCE);
+    clock.advance(PAST_STALL_TIMEOUT);
     let mut answers = 0;
     while stuck.frame().await.is_some() {
         answers += 1;
     }
-    assert!(answers < READS / 2, "{answers} answers were sent to a client that takes none");
-    // What was held for it is free again.
+    assert!(answers < READS / 2, "{answers} responses were sent to a client that reads none");
+    // The memory held for the disconnected client has been released.
     for _ in 0..2 {
         assert!(matches!(other.v2(read(1, Some(0))).await, Response::Read { code: Code::Ok, .. }));
     }
@@ -104,8 +105,8 @@ async fn a_client_that_takes_no_answers_is_given_up_and_holds_up_nobody() {
 
 #[tokio::test]
 async fn a_reader_of_more_than_the_budget_gets_everything() {
-    let world = World::new();
-    let bookie = world.start_with(small_config(&world)).await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start_with(small_config(&fixture)).await.unwrap();
     let mut client = Client::connect(&bookie).await;
     assert!(stored(&mut client, large_add(1, 0)).await);
     for _ in 0..30 {
@@ -117,7 +118,8 @@ async fn a_reader_of_more_than_the_budget_gets_everything() {
     bookie.shutdown().await.unwrap();
 }
 
-/// The kernel's timer of an idle connection from `peer` to the bookie, as `/proc/net/tcp` has it: 2 is that of keep-alive.
+/// Returns the kernel's timer type for the idle connection from `peer` to the bookie, as listed in
+/// `/proc/net/tcp`. Type 2 is the keepalive timer.
 fn idle_timer(local: SocketAddr, peer: SocketAddr) -> Option<u8> {
     let connections = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let ends = [local, peer].map(|end| format!(":{:04X}", end.port()));
@@ -126,38 +128,38 @@ fn idle_timer(local: SocketAddr, peer: SocketAddr) -> Option<u8> {
     row.next().and_then(|row| row[5].split(':').next()?.parse().ok())
 }
 
-/// A client that lost power never says that it is gone.
+/// TCP keepalive must be enabled, because a client that loses power never closes its connection.
 #[tokio::test]
-async fn silent_clients_are_asked_whether_they_live() {
-    let world = World::new();
+async fn idle_connections_use_tcp_keepalive() {
+    let fixture = Fixture::new();
     let any = Some("127.0.0.1:0".parse().unwrap());
-    let bookie = world.start_with(Config { http: any, grpc: any, ..world.config() }).await.unwrap();
+    let bookie = fixture.start_with(Config { http: any, grpc: any, ..fixture.config() }).await.unwrap();
     let ports = [Some(bookie.local_addr()), bookie.http_addr(), bookie.grpc_addr()];
     for port in ports.into_iter().flatten() {
         let silent = TcpStream::connect(port).await.unwrap();
         let peer = silent.local_addr().unwrap();
-        // It may not be accepted yet.
-        let asked = async {
+        // Poll, because the bookie may not have accepted the connection yet.
+        let keepalive_enabled = async {
             while idle_timer(port, peer) != Some(2) {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(PATIENCE, asked).await.expect("keep-alive is on");
+        tokio::time::timeout(PAST_STALL_TIMEOUT, keepalive_enabled).await.expect("TCP keepalive is enabled");
     }
     bookie.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn connections_over_the_limit_are_closed_until_another_one_leaves() {
-    let world = World::new();
-    let mut config = world.config();
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
     config.connections_max = 2;
-    let bookie = world.start_with(config).await.unwrap();
+    let bookie = fixture.start_with(config).await.unwrap();
     let (mut first, mut second) = (Client::connect(&bookie).await, Client::connect(&bookie).await);
     assert!(stored(&mut first, add(1, 0)).await && stored(&mut second, add(1, 1)).await);
     assert_eq!(Client::connect(&bookie).await.frame().await, None);
     drop(second);
-    // The bookie learns of the departure when the socket tells it.
+    // Retry until the bookie has noticed that the second connection is closed.
     loop {
         let mut third = Client::connect(&bookie).await;
         third.try_send_v2(&add(1, 2)).await;

@@ -1,4 +1,4 @@
-//! Reads that wait until there is news of a ledger.
+//! Tests long-poll reads, which wait until a ledger's LAC advances or its state changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::support::*;
 
 const WAIT_MS: i64 = 5_000;
 
-/// Entries 0 and 1 of ledger 1 are there, so that its LAC is 0.
-async fn start(world: &World) -> (Bookie, Arc<ManualClock>, Client) {
+/// Starts a bookie that stores entries 0 and 1 of ledger 1, so that the ledger's LAC is 0.
+async fn start(fixture: &Fixture) -> (Bookie, Arc<ManualClock>, Client) {
     let clock = ManualClock::new();
-    let bookie = world.start_with_clock(world.config(), &clock).await;
+    let bookie = fixture.start_with_clock(fixture.config(), &clock).await;
     let mut writer = Client::connect(&bookie).await;
     for entry in 0..2 {
         writer.v2(add(1, entry)).await;
@@ -40,11 +40,11 @@ fn poll(previous_lac: i64, entry: Option<i64>) -> v3::Request {
 }
 
 async fn answer(client: &mut Client) -> ReadResponse {
-    let frame = client.frame().await.expect("an answer");
+    let frame = client.frame().await.expect("the bookie sends a response");
     v3::decode_response(frame).unwrap().read_response.unwrap()
 }
 
-/// A client whose read waits.
+/// Sends a long poll from a new client, and returns that client once the poll is waiting.
 async fn waiting(bookie: &Bookie, clock: &ManualClock, request: v3::Request) -> Client {
     let mut client = Client::connect(bookie).await;
     client.send_v3(&request).await;
@@ -54,18 +54,23 @@ async fn waiting(bookie: &Bookie, clock: &ManualClock, request: v3::Request) -> 
 
 #[tokio::test]
 async fn a_poll_ends_with_the_add_that_confirms_the_next_entry() {
-    let world = World::new();
-    let (bookie, clock, mut writer) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, clock, mut writer) = start(&fixture).await;
     let mut reader = waiting(&bookie, &clock, poll(0, None)).await;
-    // Another ledger's news are not for it.
+    // An add to another ledger does not end the poll.
     writer.v2(add(2, 5)).await;
     assert_eq!(clock.sleepers(), BACKGROUND_TIMERS + 1);
     writer.v2(add(1, 2)).await;
     let found = answer(&mut reader).await;
     assert_eq!((found.status, found.entry_id, found.max_lac), (0, 1, Some(1)));
     assert_eq!(found.body, Some(body(1, 1)));
-    assert_eq!(found.lac_update_timestamp, Some(clock.unix_ms() as i64), "when it moved");
-    // What is known already is told at once, and what an ordinary read asks for too; neither saw the LAC move.
+    assert_eq!(
+        found.lac_update_timestamp,
+        Some(clock.unix_ms() as i64),
+        "the response has the time at which the LAC advanced"
+    );
+    // A poll for an LAC that has already advanced returns immediately, as does an ordinary read. Neither has
+    // an LAC update timestamp.
     let found = reader.v3(poll(0, None)).await.read_response.unwrap();
     assert_eq!((found.entry_id, found.max_lac), (1, Some(1)));
     assert_eq!(found.lac_update_timestamp, None);
@@ -75,9 +80,9 @@ async fn a_poll_ends_with_the_add_that_confirms_the_next_entry() {
 }
 
 #[tokio::test]
-async fn a_poll_without_news_ends_when_its_time_is_over() {
-    let world = World::new();
-    let (bookie, clock, _) = start(&world).await;
+async fn a_poll_on_an_unchanged_ledger_times_out() {
+    let fixture = Fixture::new();
+    let (bookie, clock, _) = start(&fixture).await;
     let mut reader = waiting(&bookie, &clock, poll(0, None)).await;
     clock.advance(Duration::from_millis(WAIT_MS as u64));
     let found = answer(&mut reader).await;
@@ -88,8 +93,8 @@ async fn a_poll_without_news_ends_when_its_time_is_over() {
 
 #[tokio::test]
 async fn fences_and_explicit_lacs_end_polls() {
-    let world = World::new();
-    let (bookie, clock, mut writer) = start(&world).await;
+    let fixture = Fixture::new();
+    let (bookie, clock, mut writer) = start(&fixture).await;
     let mut reader = waiting(&bookie, &clock, poll(0, None)).await;
     let mut client = Client::connect(&bookie).await;
     let key = bytes::Bytes::from_static(&KEY);
@@ -102,8 +107,12 @@ async fn fences_and_explicit_lacs_end_polls() {
     let mut reader = waiting(&bookie, &clock, poll(1, None)).await;
     writer.v2(fence(1, None, Some(KEY))).await;
     let found = answer(&mut reader).await;
-    assert_eq!((found.max_lac, found.lac_update_timestamp), (Some(1), None), "a fence moves no LAC");
-    // A fenced ledger has no more news.
+    assert_eq!(
+        (found.max_lac, found.lac_update_timestamp),
+        (Some(1), None),
+        "a fence does not advance the LAC"
+    );
+    // A poll on a fenced ledger returns immediately.
     assert_eq!(reader.v3(poll(1, None)).await.read_response.unwrap().max_lac, Some(1));
     let mut unknown = poll(1, None);
     unknown.read_request.as_mut().unwrap().ledger_id = 77;
@@ -113,26 +122,26 @@ async fn fences_and_explicit_lacs_end_polls() {
 
 #[tokio::test]
 async fn polls_are_bounded_and_end_with_their_connection() {
-    const PLACES: usize = 1024;
-    let world = World::new();
-    let (bookie, clock, mut writer) = start(&world).await;
+    const POLLS_MAX: usize = 1024;
+    let fixture = Fixture::new();
+    let (bookie, clock, mut writer) = start(&fixture).await;
     let mut reader = Client::connect(&bookie).await;
     let mut polls = BytesMut::new();
-    for _ in 0..PLACES + 10 {
+    for _ in 0..POLLS_MAX + 10 {
         v3::encode(&poll(0, None), &mut polls);
     }
     reader.send(&polls).await;
-    // There is no place for ten of them.
+    // The last ten polls exceed the per-connection limit, so they return immediately.
     for _ in 0..10 {
         assert_eq!(answer(&mut reader).await.max_lac, Some(0));
     }
-    timers(&clock, PLACES).await;
+    timers(&clock, POLLS_MAX).await;
     drop(reader);
     while clock.sleepers() > BACKGROUND_TIMERS {
         tokio::task::yield_now().await;
     }
     assert!(matches!(writer.v2(add(1, 2)).await, v2::Response::Add { code: Code::Ok, .. }));
-    // A bookie that stops does not wait for long polls.
+    // Shutdown does not wait for long polls.
     let _reader = waiting(&bookie, &clock, poll(1, None)).await;
     bookie.shutdown().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The bookie from outside.
+//! Integration tests that use the bookie through its public API and its network ports.
 
 mod grpc;
 mod http;

@@ -1,4 +1,4 @@
-//! A bookie over files in memory, and a client that speaks frames over a real socket.
+//! Test support: a bookie on in-memory storage, and a client that sends frames over a real socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,21 +23,21 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 pub(crate) const KEY: [u8; 20] = [1; 20];
 
-/// A bookie's world, which outlives its process.
-pub(crate) struct World {
+/// The storage and the metadata store of a test bookie, which survive its restarts.
+pub(crate) struct Fixture {
     pub(crate) storage: MemoryStorage,
     pub(crate) metadata: SharedMetadata,
 }
 
-impl World {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        World { storage: MemoryStorage::new(), metadata: Arc::new(MemoryStore::new()) }
+        Fixture { storage: MemoryStorage::new(), metadata: Arc::new(MemoryStore::new()) }
     }
 
     pub(crate) fn config(&self) -> Config {
         let mut config = Config::new("/journal".into(), vec!["/ledgers".into()]);
         config.bookie_id = Some(BookieId::new("bookie-1").unwrap());
-        // Files in memory copy themselves at each sync.
+        // Use small segments, because an in-memory file is copied on every sync.
         config.segment_bytes = 1 << 20;
         config
     }
@@ -50,12 +50,12 @@ impl World {
         Bookie::start(config, self.metadata.clone(), self.environment()).await
     }
 
-    /// Starts a bookie whose time the test moves.
+    /// Starts a bookie that uses the test's manual clock.
     pub(crate) async fn start_with_clock(&self, config: Config, clock: &Arc<ManualClock>) -> Bookie {
         let mut env = self.environment();
         env.clock = clock.clone();
         let bookie = Bookie::start(config, self.metadata.clone(), env).await.unwrap();
-        // The background tasks have come to their timers.
+        // Wait until all background tasks are sleeping on their timers.
         while clock.sleepers() < BACKGROUND_TIMERS {
             tokio::task::yield_now().await;
         }
@@ -68,29 +68,30 @@ impl World {
         env
     }
 
-    /// Ends a bookie as a power cut would: what was not synced is gone.
+    /// Stops a bookie like a power failure, which loses all unsynced data.
     pub(crate) fn power_cut(&mut self, bookie: Bookie) {
         self.storage = self.storage.crash(Unsynced::Lost);
         drop(bookie);
     }
 }
 
-/// Timers of a bookie without clients: garbage collection, compaction, the scrubber and the look at the free space.
+/// Number of timers in a bookie without clients: garbage collection, compaction, scrubbing and the free-space
+/// check.
 pub(crate) const BACKGROUND_TIMERS: usize = 4;
 
-/// Waits until so many timers run because of what clients did.
+/// Waits until `wanted` timers are running in addition to the background timers.
 pub(crate) async fn timers(clock: &ManualClock, wanted: usize) {
     while clock.sleepers() < BACKGROUND_TIMERS + wanted {
         tokio::task::yield_now().await;
     }
 }
 
-/// One GET over a connection of its own: status and body.
+/// Sends one GET request on a new connection, and returns the status and the body.
 pub(crate) async fn http_get(address: SocketAddr, path: &str) -> (u16, String) {
     http(address, "GET", path, "").await
 }
 
-/// One request over a connection of its own: status and body.
+/// Sends one HTTP request on a new connection, and returns the status and the body.
 pub(crate) async fn http(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
@@ -100,12 +101,12 @@ pub(crate) async fn http(address: SocketAddr, method: &str, path: &str, body: &s
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+    let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP response has a head and a body");
     assert!(!head.contains("chunked"), "{head}");
     (head[9..12].parse().unwrap(), body.to_owned())
 }
 
-/// What a client's bytes go through.
+/// The transport of a test client, either plain TCP or TLS.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
@@ -122,9 +123,12 @@ impl Client {
         Client { stream: Box::new(stream), buffer: BytesMut::new(), decoder: Decoder::new(8 << 20) }
     }
 
-    /// Goes on over TLS, after the bookie has agreed to.
+    /// Performs the TLS handshake, after the bookie has accepted the upgrade request.
     pub(crate) async fn encrypted(self, config: Arc<ClientConfig>) -> std::io::Result<Self> {
-        assert!(self.buffer.is_empty(), "nothing comes between the agreement and the handshake");
+        assert!(
+            self.buffer.is_empty(),
+            "the bookie must send nothing between accepting the upgrade and the handshake"
+        );
         let name = ServerName::try_from("localhost").unwrap();
         let stream = TlsConnector::from(config).connect(name, self.stream).await?;
         Ok(Client { stream: Box::new(stream), ..self })
@@ -134,7 +138,7 @@ impl Client {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// The next frame; `None` when the bookie closed the connection.
+    /// Returns the next frame, or `None` if the bookie has closed the connection.
     pub(crate) async fn frame(&mut self) -> Option<Bytes> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.buffer).unwrap() {
@@ -157,7 +161,7 @@ impl Client {
         self.send(&out).await;
     }
 
-    /// Sends to a bookie that may close the connection at once.
+    /// Sends a V2 request and ignores errors, because the bookie may close the connection immediately.
     pub(crate) async fn try_send_v2(&mut self, request: &v2::Request) {
         let mut out = BytesMut::new();
         v2::encode_request(request, &mut out);
@@ -165,7 +169,7 @@ impl Client {
     }
 
     pub(crate) async fn next_v2(&mut self) -> v2::Response {
-        v2::decode_response(self.frame().await.expect("an answer")).unwrap()
+        v2::decode_response(self.frame().await.expect("the bookie sends a response")).unwrap()
     }
 
     pub(crate) async fn send_v3(&mut self, request: &v3::Request) {
@@ -176,11 +180,11 @@ impl Client {
 
     pub(crate) async fn v3(&mut self, request: v3::Request) -> v3::Response {
         self.send_v3(&request).await;
-        v3::decode_response(self.frame().await.expect("an answer")).unwrap()
+        v3::decode_response(self.frame().await.expect("the bookie sends a response")).unwrap()
     }
 }
 
-/// An entry body as a writer makes it.
+/// Returns an entry body in the format that a BookKeeper client writes.
 pub(crate) fn body(ledger: u64, entry: u64) -> Bytes {
     body_with(ledger, entry, format!("payload of {ledger}:{entry}").as_bytes())
 }

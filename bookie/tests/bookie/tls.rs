@@ -1,4 +1,4 @@
-//! Connections that are upgraded to TLS, as both kinds of clients do it.
+//! Tests TLS upgrades by V2 and V3 clients.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::support::*;
 
-/// A certificate authority, in a directory for what it issues.
+/// A test certificate authority, with a temporary directory for the files that it issues.
 struct Authority {
     dir: tempfile::TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-/// A certificate and its key.
+/// A certificate and its private key.
 struct Identity {
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
@@ -55,7 +55,7 @@ impl Authority {
         Identity { certificate: certificate.der().clone(), key }
     }
 
-    /// Writes the files of a server.
+    /// Writes the certificate files for a server, and returns the matching TLS configuration.
     fn server_files(&self, mutual: bool) -> TlsConfig {
         let (certificate, key) = self.issue();
         let files = TlsConfig {
@@ -69,7 +69,7 @@ impl Authority {
         files
     }
 
-    /// How a client that trusts this authority connects.
+    /// Returns the TLS configuration of a client that trusts this authority.
     fn trusting(&self, identity: Option<Identity>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();
@@ -88,8 +88,8 @@ fn write(path: &Path, text: &str) {
     std::fs::write(path, text).unwrap();
 }
 
-fn config(world: &World, files: TlsConfig) -> Config {
-    let mut config = world.config();
+fn config(fixture: &Fixture, files: TlsConfig) -> Config {
+    let mut config = fixture.config();
     config.tls = Some(files);
     config
 }
@@ -98,7 +98,7 @@ fn start_tls() -> v3::Request {
     v3::Request { header: request_header(OperationType::StartTls, 7), ..Default::default() }
 }
 
-/// Asks for TLS and does the handshake.
+/// Connects to the bookie, requests the TLS upgrade and performs the handshake.
 async fn upgraded(bookie: &Bookie, tls: Arc<ClientConfig>) -> std::io::Result<Client> {
     let mut client = Client::connect(bookie).await;
     let response = client.v3(start_tls()).await;
@@ -116,8 +116,8 @@ async fn adds(client: &mut Client, entry: u64) -> bool {
 
 #[tokio::test]
 async fn clients_of_both_versions_go_on_over_tls() {
-    let (world, authority) = (World::new(), Authority::new());
-    let bookie = world.start_with(config(&world, authority.server_files(false))).await.unwrap();
+    let (fixture, authority) = (Fixture::new(), Authority::new());
+    let bookie = fixture.start_with(config(&fixture, authority.server_files(false))).await.unwrap();
     let mut v2 = upgraded(&bookie, authority.trusting(None)).await.unwrap();
     for entry in 0..100 {
         v2.send_v2(&add(1, entry)).await;
@@ -142,40 +142,40 @@ async fn clients_of_both_versions_go_on_over_tls() {
         ..Default::default()
     };
     assert_eq!(v3.v3(request).await.read_response.unwrap().body, Some(body(1, 3)));
-    // It is encrypted already.
+    // A second TLS request is rejected, because the connection is already encrypted.
     assert_eq!(v3.v3(start_tls()).await.status, Code::BadRequest.to_v3() as i32);
-    // Clients that do not ask for TLS are served as before.
+    // Clients that do not request TLS are still served in plaintext.
     assert!(adds(&mut Client::connect(&bookie).await, 101).await);
     bookie.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn the_registration_tells_that_tls_is_offered() {
-    let (world, authority) = (World::new(), Authority::new());
+async fn the_registration_advertises_tls() {
+    let (fixture, authority) = (Fixture::new(), Authority::new());
     let extensions = async |metadata: &SharedMetadata| {
         let key = format!("{}/bookie-1", magnetar_common::layout::BOOKIES);
-        let record = metadata.get(&key).await.unwrap().expect("a registration");
+        let record = metadata.get(&key).await.unwrap().expect("the bookie is registered");
         BookieServiceInfoFormat::decode(record.bytes).unwrap().endpoints[0].extensions.clone()
     };
-    let bookie = world.start_with(config(&world, authority.server_files(false))).await.unwrap();
-    assert_eq!(extensions(&world.metadata).await, ["tls"]);
-    assert!(BookieDirectory::follow(world.metadata.clone()).await.unwrap().resolve(bookie.id()).is_some());
+    let bookie = fixture.start_with(config(&fixture, authority.server_files(false))).await.unwrap();
+    assert_eq!(extensions(&fixture.metadata).await, ["tls"]);
+    assert!(BookieDirectory::follow(fixture.metadata.clone()).await.unwrap().resolve(bookie.id()).is_some());
     bookie.shutdown().await.unwrap();
-    let bookie = world.start().await.unwrap();
-    assert!(extensions(&world.metadata).await.is_empty());
+    let bookie = fixture.start().await.unwrap();
+    assert!(extensions(&fixture.metadata).await.is_empty());
     bookie.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn with_authorities_for_clients_only_their_clients_are_served() {
-    let (world, authority, foreign) = (World::new(), Authority::new(), Authority::new());
-    let mut config = config(&world, authority.server_files(true));
+    let (fixture, authority, foreign) = (Fixture::new(), Authority::new(), Authority::new());
+    let mut config = config(&fixture, authority.server_files(true));
     config.tls_required = true;
-    let bookie = world.start_with(config).await.unwrap();
+    let bookie = fixture.start_with(config).await.unwrap();
     let mut good = upgraded(&bookie, authority.trusting(Some(authority.client()))).await.unwrap();
     assert!(adds(&mut good, 0).await);
     for identity in [None, Some(foreign.client())] {
-        // In TLS 1.3 a client learns with its first read that its certificate was refused.
+        // In TLS 1.3, a client learns only on its first read that its certificate was rejected.
         let refused = match upgraded(&bookie, authority.trusting(identity)).await {
             Ok(mut client) => !adds(&mut client, 1).await,
             Err(_) => true,
@@ -188,9 +188,9 @@ async fn with_authorities_for_clients_only_their_clients_are_served() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_trust_the_bookie_harms_nobody() {
-    let (world, authority, foreign) = (World::new(), Authority::new(), Authority::new());
-    let bookie = world.start_with(config(&world, authority.server_files(false))).await.unwrap();
+async fn a_failed_handshake_does_not_affect_other_clients() {
+    let (fixture, authority, foreign) = (Fixture::new(), Authority::new(), Authority::new());
+    let bookie = fixture.start_with(config(&fixture, authority.server_files(false))).await.unwrap();
     assert!(upgraded(&bookie, foreign.trusting(None)).await.is_err());
     assert!(adds(&mut upgraded(&bookie, authority.trusting(None)).await.unwrap(), 0).await);
     bookie.shutdown().await.unwrap();
@@ -198,9 +198,9 @@ async fn a_client_that_does_not_trust_the_bookie_harms_nobody() {
 
 #[tokio::test]
 async fn a_replaced_certificate_counts_from_the_next_connection_on() {
-    let (world, first, second) = (World::new(), Authority::new(), Authority::new());
+    let (fixture, first, second) = (Fixture::new(), Authority::new(), Authority::new());
     let files = first.server_files(false);
-    let bookie = world.start_with(config(&world, files.clone())).await.unwrap();
+    let bookie = fixture.start_with(config(&fixture, files.clone())).await.unwrap();
     let mut before = upgraded(&bookie, first.trusting(None)).await.unwrap();
     assert!(adds(&mut before, 0).await);
     let new = second.server_files(false);
@@ -212,11 +212,12 @@ async fn a_replaced_certificate_counts_from_the_next_connection_on() {
     bookie.shutdown().await.unwrap();
 }
 
-/// An attacker on the way could have added what is sent in plain text before the handshake.
+/// Plaintext requests that follow the TLS request must not be executed, because an attacker on the network
+/// could have injected them.
 #[tokio::test]
 async fn requests_sent_along_with_the_one_for_tls_end_the_connection() {
-    let (world, authority) = (World::new(), Authority::new());
-    let bookie = world.start_with(config(&world, authority.server_files(false))).await.unwrap();
+    let (fixture, authority) = (Fixture::new(), Authority::new());
+    let bookie = fixture.start_with(config(&fixture, authority.server_files(false))).await.unwrap();
     let mut client = Client::connect(&bookie).await;
     let mut bytes = bytes::BytesMut::new();
     v3::encode(&start_tls(), &mut bytes);

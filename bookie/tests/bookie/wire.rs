@@ -1,4 +1,5 @@
-//! A bookie as its clients see it: both protocol versions over a real socket, restarts, and misbehaviour.
+//! Tests the bookie as its clients see it: both protocol versions over a real socket, restarts, and
+//! misbehaving clients.
 
 use crate::support::*;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -34,8 +35,8 @@ fn absent(code: Code, ledger: u64, entry: Option<u64>) -> Response {
 
 #[tokio::test]
 async fn v2_adds_are_answered_and_read_back() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     for entry in 0..3 {
         assert_eq!(client.v2(add(1, entry)).await, added(Code::Ok, 1, entry));
@@ -49,8 +50,8 @@ async fn v2_adds_are_answered_and_read_back() {
 
 #[tokio::test]
 async fn pipelined_adds_are_answered_in_order_and_survive_a_crash_and_a_clean_restart() {
-    let mut world = World::new();
-    let mut bookie = world.start().await.unwrap();
+    let mut fixture = Fixture::new();
+    let mut bookie = fixture.start().await.unwrap();
     for round in 0..4u64 {
         let mut client = Client::connect(&bookie).await;
         for entry in round * 100..(round + 1) * 100 {
@@ -60,21 +61,21 @@ async fn pipelined_adds_are_answered_in_order_and_survive_a_crash_and_a_clean_re
             assert_eq!(client.next_v2().await, added(Code::Ok, 1, entry));
         }
         if round % 2 == 0 {
-            world.power_cut(bookie);
+            fixture.power_cut(bookie);
         } else {
             bookie.shutdown().await.unwrap();
         }
-        bookie = world.start().await.unwrap();
+        bookie = fixture.start().await.unwrap();
         let mut client = Client::connect(&bookie).await;
         for entry in 0..(round + 1) * 100 {
             client.send_v2(&read(1, Some(entry))).await;
         }
         for _ in 0..(round + 1) * 100 {
-            // Answers from memory may overtake those from disk.
+            // Responses from memory may overtake responses from disk.
             let Response::Read { code: Code::Ok, entry_id: Some(entry), body: Some(bytes), .. } =
                 client.next_v2().await
             else {
-                panic!("every acknowledged entry is there")
+                panic!("every acknowledged entry must be readable")
             };
             assert_eq!(bytes, body(1, entry.0));
         }
@@ -83,16 +84,16 @@ async fn pipelined_adds_are_answered_in_order_and_survive_a_crash_and_a_clean_re
 
 #[tokio::test]
 async fn a_fence_survives_a_crash_and_refuses_ordinary_adds_only() {
-    let mut world = World::new();
-    let bookie = world.start().await.unwrap();
+    let mut fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     client.v2(add(1, 0)).await;
     assert_eq!(client.v2(fence(1, None, Some(KEY))).await, last(1, 0));
-    // The fence of a ledger that this bookie never saw counts as well, although the answer is negative.
+    // Fencing a ledger that this bookie has never seen also takes effect, although the read finds no entry.
     assert_eq!(client.v2(fence(2, None, Some(KEY))).await, absent(Code::NoEntry, 2, None));
-    world.power_cut(bookie);
+    fixture.power_cut(bookie);
 
-    let bookie = world.start().await.unwrap();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     assert_eq!(client.v2(add(1, 1)).await, added(Code::Fenced, 1, 1));
     assert_eq!(client.v2(add(2, 0)).await, added(Code::Fenced, 2, 0));
@@ -104,8 +105,8 @@ async fn a_fence_survives_a_crash_and_refuses_ordinary_adds_only() {
 
 #[tokio::test]
 async fn a_wrong_or_missing_master_key_is_refused() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     client.v2(add(1, 0)).await;
     let wrong = add_with([9; 20], Flags::NONE, body(1, 1), 1, 1);
@@ -117,8 +118,8 @@ async fn a_wrong_or_missing_master_key_is_refused() {
 
 #[tokio::test]
 async fn a_wrong_master_key_is_refused_in_version_3_too() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     let wrong = bytes::Bytes::from_static(&[9; 20]);
     let add = |key: &bytes::Bytes, entry| v3::Request {
@@ -149,15 +150,16 @@ async fn a_wrong_master_key_is_refused_in_version_3_too() {
             client.v3(v3::Request { header, read_request: Some(fence), ..Default::default() }).await;
         assert_eq!(response.read_response.unwrap().status, unauthorized);
     }
-    // None of them fenced it.
+    // None of the rejected requests fenced the ledger.
     assert_eq!(client.v3(add(&bytes::Bytes::from_static(&KEY), 1)).await.status, 0);
 }
 
-/// Clients with an authentication plugin send this first; the answer lets them go on.
+/// Clients with an authentication plugin send an authentication request first, and need a response before
+/// they continue.
 #[tokio::test]
 async fn authentication_is_answered_although_there_is_no_plugin() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let asked = v3::AuthMessage { auth_plugin_name: "sasl".into(), payload: b"token".as_slice().into() };
     let mut client = Client::connect(&bookie).await;
     let header = request_header(OperationType::Auth, 3);
@@ -169,7 +171,7 @@ async fn authentication_is_answered_although_there_is_no_plugin() {
 
     let mut client = Client::connect(&bookie).await;
     let Response::Auth(message) = client.v2(Request::Auth(asked.encode_to_vec().into())).await else {
-        panic!("an answer of the same kind")
+        panic!("expected an authentication response")
     };
     assert_eq!(v3::AuthMessage::decode(message).unwrap(), answered);
     assert_eq!(client.v2(add(1, 0)).await, added(Code::Ok, 1, 0));
@@ -177,12 +179,12 @@ async fn authentication_is_answered_although_there_is_no_plugin() {
 
 #[tokio::test]
 async fn a_frame_over_the_limit_closes_its_connection() {
-    let world = World::new();
-    let mut config = world.config();
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
     config.frame_bytes_max = 1 << 16;
-    let bookie = world.start_with(config).await.unwrap();
+    let bookie = fixture.start_with(config).await.unwrap();
     let mut client = Client::connect(&bookie).await;
-    // Header, key, and the entry's own header and digest stand before the payload.
+    // The payload is preceded by the packet header, the master key, and the entry's own header and digest.
     let around = 4 + 20 + 32 + 4;
     let fits = body_with(1, 0, &vec![1; (1 << 16) - around]);
     assert_eq!(client.v2(add_with(KEY, Flags::NONE, fits, 1, 0)).await, added(Code::Ok, 1, 0));
@@ -193,14 +195,14 @@ async fn a_frame_over_the_limit_closes_its_connection() {
 
 #[tokio::test]
 async fn batch_read_sends_consecutive_entries_within_its_limits() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     for entry in [0, 1, 2, 3, 5] {
         client.v2(add(1, entry)).await;
     }
     bookie.shutdown().await.unwrap();
-    let bookie = world.start().await.unwrap();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     client.v2(add(1, 4)).await;
     let mut batch = async |first: u64, max_count: i32, max_size: i64| {
@@ -214,7 +216,7 @@ async fn batch_read_sends_consecutive_entries_within_its_limits() {
             master_key: None,
         };
         let Response::BatchRead { code, request_id: 77, bodies, .. } = client.v2(request).await else {
-            panic!("the answer names its request")
+            panic!("the response must echo the request's ids")
         };
         (code, bodies)
     };
@@ -227,8 +229,8 @@ async fn batch_read_sends_consecutive_entries_within_its_limits() {
 
 #[tokio::test]
 async fn v3_speaks_every_operation() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     let request = |operation| v3::Request { header: request_header(operation, 5), ..Default::default() };
     let key = bytes::Bytes::copy_from_slice(&KEY);
@@ -302,19 +304,19 @@ async fn v3_speaks_every_operation() {
 
 #[tokio::test]
 async fn both_versions_are_served_on_one_port_and_switch_once() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
-    // A client asks for TLS in V3, also when it speaks V2 afterwards.
+    // A client requests TLS in V3 even if it uses V2 afterwards.
     let tls = v3::Request { header: request_header(OperationType::StartTls, 1), ..Default::default() };
     assert_eq!(client.v3(tls).await.status, Code::BadRequest.to_v3() as i32);
     assert_eq!(client.v2(add(1, 0)).await, added(Code::Ok, 1, 0));
 }
 
 #[tokio::test]
-async fn garbage_closes_its_connection_and_harms_nobody_else() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+async fn garbage_closes_only_its_own_connection() {
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut good = Client::connect(&bookie).await;
     good.v2(add(1, 0)).await;
     let unknown_opcode = [0, 0, 0, 4, 2, 9, 0, 0];
@@ -335,9 +337,9 @@ async fn garbage_closes_its_connection_and_harms_nobody_else() {
 }
 
 #[tokio::test]
-async fn what_came_before_a_bad_frame_is_still_stored() {
-    let world = World::new();
-    let bookie = world.start().await.unwrap();
+async fn adds_before_a_bad_frame_are_still_stored() {
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
     let mut client = Client::connect(&bookie).await;
     let mut bytes = bytes::BytesMut::new();
     magnetar_proto_bookkeeper::v2::encode_request(&add(1, 0), &mut bytes);
@@ -350,13 +352,13 @@ async fn what_came_before_a_bad_frame_is_still_stored() {
 
 #[tokio::test]
 async fn large_entries_and_a_small_cache_push_back_but_lose_nothing() {
-    let world = World::new();
-    let mut config = world.config();
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
     config.frame_bytes_max = 1 << 20;
     config.write_cache_bytes = 4 << 20;
     config.segment_bytes = 2 << 20;
     config.journal_bytes = 8 << 20;
-    let bookie = world.start_with(config.clone()).await.unwrap();
+    let bookie = fixture.start_with(config.clone()).await.unwrap();
     let mut client = Client::connect(&bookie).await;
     let large = |entry: u64| body_with(1, entry, &vec![entry as u8; 900_000]);
     for entry in 0..40 {

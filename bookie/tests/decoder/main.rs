@@ -1,7 +1,7 @@
-//! The request decoder against noise: on any input, cut anywhere, there is no panic, and no memory beyond what the
-//! frame limit allows. `PROPTEST_CASES` makes each property a longer run: with a million it is a fuzz run without a
-//! nightly compiler (see `bookie/fuzz`).
-#![allow(unsafe_code, reason = "an allocator that counts")]
+//! Property tests of the request decoder. For any input, split at any points, the decoder must not panic or
+//! use more memory than the frame limit allows. Set `PROPTEST_CASES` for a longer run; a million cases serve
+//! as a fuzz run that needs no nightly compiler (see `bookie/fuzz`).
+#![allow(unsafe_code, reason = "the test needs a global allocator that counts allocated bytes")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -17,40 +17,42 @@ use magnetar_proto_bookkeeper::v3::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// Small, so that what is beyond it stands out.
+/// The frame limit for these tests. It is small so that excess memory use is easy to detect.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 
-/// What a connection may hold beside a frame of the largest size, its growth included: a read buffer, and the requests of
-/// one turn.
-const BESIDE_BYTES: usize = 1 << 20;
+/// Memory that a connection may use in addition to one frame of the maximum size, including buffer growth:
+/// one read buffer and the requests of one turn.
+const OVERHEAD_BYTES: usize = 1 << 20;
 
 thread_local! {
-    /// Bytes that this thread holds, and the most that it ever held since the last reset.
+    /// The bytes currently allocated by this thread, and the peak since the last reset.
     static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
 struct Counting;
 
 fn count(bytes: isize) {
-    // A thread that is ending no longer counts.
+    // The thread-local is unavailable while the thread exits, and those allocations are not counted.
     let _ = HELD.try_with(|held| {
         let now = held.get().0 + bytes;
         held.set((now, held.get().1.max(now)));
     });
 }
 
-// SAFETY: every call goes to the system's allocator unchanged; counting touches no memory but a const-initialised
-// thread-local, which does not allocate. `realloc` is the trait's own, by way of `alloc` and `dealloc`.
+// SAFETY: every call is forwarded unchanged to the system allocator. Counting only accesses a
+// const-initialised thread-local, which does not allocate. `realloc` uses the trait's default implementation,
+// which calls `alloc` and `dealloc`.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
-        // SAFETY: the caller keeps `alloc`'s contract.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(-(layout.size() as isize));
-        // SAFETY: the caller keeps `dealloc`'s contract, and `alloc` took the memory from the system's allocator.
+        // SAFETY: the caller upholds the contract of `dealloc`, and `alloc` obtained the memory from the
+        // system allocator.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -58,7 +60,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Decodes, and tells how much memory that held at most.
+/// Decodes `pieces`, and returns the result with the peak number of bytes allocated.
 fn measured<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Decoded, usize) {
     let before = HELD.get().0;
     HELD.set((before, before));
@@ -156,7 +158,7 @@ fn v3_frame() -> impl Strategy<Value = BytesMut> {
     )
 }
 
-/// A frame whose length is right and whose content begins as one of a protocol would.
+/// Generates a frame with a correct length and a valid protocol prefix, followed by random bytes.
 fn framed_noise() -> impl Strategy<Value = BytesMut> {
     (
         prop_oneof![Just(&[2, 1][..]), Just(&[2, 2][..]), Just(&[2, 7][..]), Just(&[0x0a][..])],
@@ -175,7 +177,7 @@ fn joined(frames: Vec<BytesMut>) -> Vec<u8> {
     frames.concat()
 }
 
-/// One change to a stream: a byte replaced, inserted or removed.
+/// Applies one mutation to `stream`: replaces, inserts or removes a byte.
 fn mutate(stream: &mut Vec<u8>, (kind, at, byte): (u8, prop::sample::Index, u8)) {
     if stream.is_empty() {
         return;
@@ -188,7 +190,7 @@ fn mutate(stream: &mut Vec<u8>, (kind, at, byte): (u8, prop::sample::Index, u8))
     }
 }
 
-/// Cuts a stream into pieces of the given lengths, over and over.
+/// Splits `stream` into pieces, cycling through the lengths in `cuts`.
 fn cut<'a>(stream: &'a [u8], cuts: &'a [usize]) -> impl Iterator<Item = &'a [u8]> {
     let mut rest = stream;
     let mut cuts = cuts.iter().cycle();
@@ -201,8 +203,8 @@ fn cut<'a>(stream: &'a [u8], cuts: &'a [usize]) -> impl Iterator<Item = &'a [u8]
 }
 
 fn cases() -> u32 {
-    let told = std::env::var("PROPTEST_CASES").ok();
-    told.map_or(2_000, |text| text.parse().expect("PROPTEST_CASES is a number"))
+    let configured = std::env::var("PROPTEST_CASES").ok();
+    configured.map_or(2_000, |text| text.parse().expect("PROPTEST_CASES is a number"))
 }
 
 fn cuts() -> impl Strategy<Value = Vec<usize>> {
@@ -215,13 +217,13 @@ proptest! {
     #[test]
     fn any_bytes_are_requests_or_an_error(noise in vec(any::<u8>(), 0..2000), cuts in cuts()) {
         let (_, held) = measured(cut(&noise, &cuts));
-        prop_assert!(held <= FRAME_BYTES_MAX + BESIDE_BYTES, "{held} bytes held");
+        prop_assert!(held <= FRAME_BYTES_MAX + OVERHEAD_BYTES, "{held} bytes held");
     }
 
     #[test]
     fn noise_in_sound_frames_is_a_request_or_an_error(frames in vec(framed_noise(), 1..8), cuts in cuts()) {
         let (_, held) = measured(cut(&joined(frames), &cuts));
-        prop_assert!(held <= FRAME_BYTES_MAX + BESIDE_BYTES, "{held} bytes held");
+        prop_assert!(held <= FRAME_BYTES_MAX + OVERHEAD_BYTES, "{held} bytes held");
     }
 
     #[test]
@@ -235,7 +237,7 @@ proptest! {
             mutate(&mut stream, change);
         }
         let (_, held) = measured(cut(&stream, &cuts));
-        prop_assert!(held <= FRAME_BYTES_MAX + BESIDE_BYTES, "{held} bytes held");
+        prop_assert!(held <= FRAME_BYTES_MAX + OVERHEAD_BYTES, "{held} bytes held");
     }
 
     #[test]
@@ -245,11 +247,11 @@ proptest! {
         cuts in cuts(),
     ) {
         let requests = v3.len() + v2.len();
-        // A client that goes on in V2 after it asked for TLS in V3.
+        // Put the V3 frames first, like a client that requests TLS in V3 and then continues in V2.
         let stream = [joined(v3), joined(v2)].concat();
         let (decoded, held) = measured(cut(&stream, &cuts));
         prop_assert_eq!(decoded, Decoded { requests, error: None });
-        prop_assert!(held <= FRAME_BYTES_MAX + BESIDE_BYTES, "{held} bytes held");
+        prop_assert!(held <= FRAME_BYTES_MAX + OVERHEAD_BYTES, "{held} bytes held");
     }
 }
 
@@ -271,10 +273,11 @@ fn a_frame_of_the_limit_passes() {
     stream.put_slice(&body(1, 0, &vec![7; FRAME_BYTES_MAX - 24 - 32]));
     let (decoded, held) = measured(stream.chunks(1400));
     assert_eq!(decoded, Decoded { requests: 1, error: None });
-    assert!(held <= 2 * FRAME_BYTES_MAX + BESIDE_BYTES / 4, "{held} bytes held");
+    assert!(held <= 2 * FRAME_BYTES_MAX + OVERHEAD_BYTES / 4, "{held} bytes held");
 }
 
-/// Announcing costs a stranger nothing, so it must not cost us anything either.
+/// Announcing a large frame costs an unauthenticated client nothing, so it must not make the bookie allocate
+/// memory.
 #[test]
 fn an_announced_frame_takes_no_more_memory_than_what_has_arrived_of_it() {
     let mut stream = BytesMut::new();

@@ -1,4 +1,4 @@
-//! What every device keeps to, and which one is chosen.
+//! Tests the guarantees of each journal I/O method, and which method is selected.
 
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -27,11 +27,11 @@ fn every_device_writes_batches_where_they_belong_and_leaves_no_other_file() {
         }
         let expected = [0, 1, 2].map(|n| [n; ALIGNMENT]).concat();
         assert!(std::fs::read(dir.path().join("journal")).unwrap() == expected, "{choice}");
-        assert_eq!(RealStorage.list(dir.path()).unwrap(), ["journal"], "the probe's file is gone");
+        assert_eq!(RealStorage.list(dir.path()).unwrap(), ["journal"], "the probe file must be removed");
     }
 }
 
-/// A file on a disk that is full.
+/// A file on a full disk, to which every write fails.
 struct Full(std::fs::File);
 
 impl File for Full {
@@ -68,7 +68,7 @@ fn a_failed_write_is_reported() {
 }
 
 #[test]
-fn files_in_memory_are_written_through_the_page_cache_unless_told_otherwise() {
+fn in_memory_files_use_buffered_writes_by_default() {
     let storage = MemoryStorage::new();
     storage.create_dir_all("/journal".as_ref()).unwrap();
     let device = |choice| opened(&storage, "/journal".as_ref(), choice);
@@ -79,7 +79,7 @@ fn files_in_memory_are_written_through_the_page_cache_unless_told_otherwise() {
 }
 
 #[test]
-fn only_the_device_that_says_so_does_not_sync() {
+fn only_the_unsynced_device_skips_the_sync() {
     for unsafe_no_sync in [false, true] {
         let storage = MemoryStorage::new();
         storage.create_dir_all("/journal".as_ref()).unwrap();

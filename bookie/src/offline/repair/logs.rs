@@ -1,33 +1,33 @@
-//! Repairs entry logs.
+//! Repairs damaged entry logs by rewriting them.
 
 use std::path::{Path, PathBuf};
 
-use super::{Step, Work};
+use super::{Repairer, Step};
 use crate::entry_log::format;
 use crate::offline::OfflineError;
 use crate::offline::log_check::LogCheck;
-use crate::offline::report::{Finding, Verified, What};
+use crate::offline::report::{Finding, FindingKind, Verified};
 use crate::offline::rewrite::rewrite;
 use crate::offline::store::LogFile;
 
-/// What a check found about one log.
+/// The kinds of damage that verification found in one entry log.
 #[derive(Default)]
 struct Diagnosis {
-    /// No entry can be served, or the log's own facts are wrong.
+    /// Whether the log's index (its runs section or footer) is damaged.
     index: bool,
-    /// Whole entries cannot be served, or the header is damaged: a new log has neither fault.
-    mendable: bool,
-    /// Entries that are lost and whose ids are not known for sure.
-    nameless: bool,
+    /// Whether a slot or the header is damaged. Rewriting the log fixes both.
+    repairable: bool,
+    /// Whether entries are lost whose ids are not reliably known.
+    has_unidentified_loss: bool,
     foreign: Option<String>,
-    /// Lost entries that the index names, ascending.
+    /// The ids of the lost entries that the index lists, in ascending order.
     lost: Vec<(u64, u64)>,
 }
 
-impl Work<'_> {
+impl Repairer<'_> {
     pub(super) fn logs(&mut self) -> Result<(), OfflineError> {
         for file in &self.store.logs {
-            // The next start removes logs that no checkpoint names.
+            // Unlisted logs are skipped, because the next start removes them.
             if file.row.is_some() || self.store.checkpoint.is_err() {
                 self.log(file)?;
             }
@@ -37,12 +37,16 @@ impl Work<'_> {
 
     fn log(&mut self, file: &LogFile) -> Result<(), OfflineError> {
         let Some(source) = self.source(file)? else {
-            if self.how.accept_loss {
+            if self.options.accept_loss {
                 self.step(Step::DropLog { file: file.path.clone() });
                 self.dropped.insert((file.log, file.dir));
                 return Ok(());
             }
-            self.refuse(&file.path, "the log does not exist: re-replicate its ledgers from other bookies first, then use --accept-loss");
+            self.refuse(
+                &file.path,
+                "the entry log does not exist: re-replicate its ledgers from other bookies first, then use \
+                 --accept-loss",
+            );
             return Ok(());
         };
         let resumed = source != file.path;
@@ -54,15 +58,16 @@ impl Work<'_> {
             self.refuse(&source.path, reason);
             return Ok(());
         }
-        if !(diagnosis.index || diagnosis.mendable || resumed) {
+        if !(diagnosis.index || diagnosis.repairable || resumed) {
             return Ok(());
         }
-        if diagnosis.nameless && !self.how.accept_loss {
-            let reason = "entries are lost whose ids are not known; written anew the log would say that they never existed: re-replicate its ledgers from other bookies first, then use --accept-loss";
+        if diagnosis.has_unidentified_loss && !self.options.accept_loss {
+            let reason = "entries with unknown ids are lost, and a rewritten log would report them as absent: \
+                 re-replicate its ledgers from other bookies first, then use --accept-loss";
             self.refuse(&source.path, reason);
             return Ok(());
         }
-        let new = rewrite(self.store, self.writable, &source, &diagnosis.lost, self.how.write);
+        let new = rewrite(self.store, self.writable, &source, &diagnosis.lost, self.options.write);
         let new = new.map_err(OfflineError::io(&source.path))?;
         let kept = if resumed { source.path.clone() } else { self.free_name(&file.path)? };
         self.step(Step::RewriteLog {
@@ -84,7 +89,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// The file with the log's bytes: an interrupted repair may have renamed it.
+    /// Returns the path of the file that holds the log's data, which an interrupted repair may have renamed.
     fn source(&self, file: &LogFile) -> Result<Option<PathBuf>, OfflineError> {
         if file.exists {
             return Ok(Some(file.path.clone()));
@@ -104,23 +109,23 @@ impl Work<'_> {
                 return Ok(name);
             }
         }
-        unreachable!("there are fewer files than numbers")
+        unreachable!("an unused file name is always found")
     }
 
     fn diagnose(&self, file: &LogFile, unsaved: &mut Vec<Finding>) -> Diagnosis {
         let mut diagnosis = Diagnosis::default();
         let mut verified = Verified::default();
         let mut find = |finding: Finding| match finding.what {
-            What::LogIndex => diagnosis.index = true,
-            What::Slot | What::LogHeader => diagnosis.mendable = true,
-            What::Foreign => diagnosis.foreign = Some(finding.detail),
-            What::Entry if finding.ids_certain => {
+            FindingKind::LogIndex => diagnosis.index = true,
+            FindingKind::Slot | FindingKind::LogHeader => diagnosis.repairable = true,
+            FindingKind::Foreign => diagnosis.foreign = Some(finding.detail),
+            FindingKind::Entry if finding.ids_certain => {
                 diagnosis.lost.extend(finding.ledger.zip(finding.entry));
                 unsaved.push(finding);
             }
-            What::Stretch if finding.harmless => {}
-            What::Entry | What::Stretch | What::LogEnd => {
-                diagnosis.nameless = true;
+            FindingKind::Stretch if finding.harmless => {}
+            FindingKind::Entry | FindingKind::Stretch | FindingKind::LogEnd => {
+                diagnosis.has_unidentified_loss = true;
                 unsaved.push(finding);
             }
             _ => {}
@@ -136,6 +141,9 @@ fn damaged_name(path: &Path, number: u64) -> PathBuf {
     if number > 0 {
         name.push(format!(".{number}"));
     }
-    debug_assert!(format::parse_file_name(&name.to_string_lossy()).is_none(), "no start takes it for a log");
+    debug_assert!(
+        format::parse_file_name(&name.to_string_lossy()).is_none(),
+        "the name of a damaged file must not parse as an entry log name"
+    );
     name.into()
 }

@@ -1,11 +1,11 @@
-//! Repairs a damaged bookie's files, without inventing or hiding anything.
+//! Repairs the files of a damaged bookie, without inventing data or hiding a loss.
 //!
-//! An entry log with a damaged index, slot or header is written anew from its whole entries, and the damaged file is
-//! kept beside it. A damaged segment header is written anew when the records prove its content, and a damaged stamp
-//! when the others do.
+//! An entry log with a damaged index, slot or header is rewritten from its intact entries, and the damaged
+//! file is kept next to it. A damaged segment header is rewritten if the segment's records determine its
+//! content. A damaged identity file is rewritten from the identity files in the other directories.
 //!
-//! It must never turn an unreadable entry into an absent one: a lost entry whose ids are known stays in the index with
-//! a record that cannot be read. Where the ids are lost too, it needs the operator's consent.
+//! A repair must never turn an unreadable entry into an absent one. A lost entry with known ids stays in the
+//! index with an unreadable record. If the ids are lost too, the operator must explicitly accept the loss.
 
 mod journal;
 mod logs;
@@ -24,21 +24,22 @@ use crate::checkpoint::{self, Checkpoint, ReadError};
 use crate::files;
 use crate::identity::{self, IdentityError};
 
-/// What may be done.
+/// The options of a repair.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Repair {
-    /// Without it nothing is written, and only the steps are told.
+    /// Whether to modify files. If false, the repair is a dry run that only reports its steps.
     pub write: bool,
-    /// Lost entries without known ids become absent: logs are written anew without them, and missing logs and the mark
-    /// of a damaged journal are dropped.
+    /// Whether to accept the loss of entries with unknown ids, which are then reported as absent. Entry logs
+    /// are rewritten without those entries, missing logs are removed from the checkpoint, and the flag for a
+    /// damaged journal is cleared.
     pub accept_loss: bool,
 }
 
-/// One thing that a repair does, would do, or cannot do.
+/// An action that a repair performs, would perform in a dry run, or cannot perform.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum Step {
-    /// The log is written anew; `unreadable` entries stay in its index as such.
+    /// An entry log is rewritten. Its `unreadable` lost entries stay in the index as unreadable records.
     RewriteLog {
         file: PathBuf,
         damaged_kept_as: PathBuf,
@@ -52,90 +53,90 @@ pub enum Step {
     RewriteStamp {
         file: PathBuf,
     },
-    /// A copy of the checkpoint that is damaged, from one that is whole.
+    /// A damaged copy of the checkpoint is rewritten from an intact copy.
     RewriteCheckpoint {
         file: PathBuf,
     },
-    /// The log does not exist, and the checkpoint names it no more.
+    /// An entry log that does not exist is removed from the checkpoint.
     DropLog {
         file: PathBuf,
     },
-    /// The mark that acknowledged journal records are missing is taken out of the checkpoint.
+    /// The flag that acknowledged journal records are missing is cleared from the checkpoint.
     AcceptLoss {
         file: PathBuf,
     },
-    /// A loss that no repair can undo.
+    /// Data is lost and cannot be recovered by a repair.
     Unsaved(Finding),
-    /// Why this file is not repaired, and what to do first.
+    /// A file is not repaired. `reason` explains why, and what the operator must do first.
     Refused {
         file: PathBuf,
         reason: String,
     },
 }
 
-/// How a repair went.
+/// The totals of a repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Repaired {
-    /// Files written anew, or that would be.
+    /// Number of files that were repaired, or that would be repaired in a dry run.
     pub files: u64,
     pub unsaved: u64,
     pub refused: u64,
     pub written: bool,
 }
 
-/// Repairs what can be repaired and tells each step to `tell` before it is taken. Holds the directories' locks while
-/// it works. Safe to run again after a crash. Blocks.
+/// Repairs the bookie's files as far as possible, and reports each step to `on_step`. Holds the directory locks
+/// while it runs. Safe to run again after a crash. Blocks on disk I/O.
 pub fn repair(
     storage: &Arc<dyn Storage>,
     dirs: &Dirs,
-    how: Repair,
-    tell: &mut dyn FnMut(Step),
+    options: Repair,
+    on_step: &mut dyn FnMut(Step),
 ) -> Result<Repaired, OfflineError> {
-    let store = if how.write { Store::lock(storage, dirs)? } else { Store::open(storage, dirs)? };
+    let store = if options.write { Store::lock(storage, dirs)? } else { Store::open(storage, dirs)? };
     if let Some(path) = store.in_use.clone() {
         return Err(OfflineError::InUse { path });
     }
-    let repaired = Repaired { written: how.write, ..Repaired::default() };
-    let mut work = Work {
+    let repaired = Repaired { written: options.write, ..Repaired::default() };
+    let mut repairer = Repairer {
         store: &store,
         writable: storage,
-        how,
-        tell,
+        options,
+        on_step,
         repaired,
         sizes: HashMap::new(),
         dropped: HashSet::new(),
         journal_lost: false,
     };
-    work.stamps()?;
-    work.journal()?;
-    work.logs()?;
-    work.checkpoint()?;
-    Ok(work.repaired)
+    repairer.stamps()?;
+    repairer.journal()?;
+    repairer.logs()?;
+    repairer.checkpoint()?;
+    Ok(repairer.repaired)
 }
 
-struct Work<'a> {
+struct Repairer<'a> {
     store: &'a Store,
-    /// The storage behind the store's read-only one.
+    /// The writable storage that underlies the store's read-only view.
     writable: &'a Arc<dyn Storage>,
-    how: Repair,
-    tell: &'a mut dyn FnMut(Step),
+    options: Repair,
+    on_step: &'a mut dyn FnMut(Step),
     repaired: Repaired,
-    /// New sizes of logs written anew, by log and directory.
+    /// The new sizes of the rewritten entry logs, by log id and directory index.
     sizes: HashMap<(u64, u32), u64>,
-    /// Logs that the new checkpoint leaves out.
+    /// The entry logs to remove from the checkpoint, by log id and directory index.
     dropped: HashSet<(u64, u32)>,
-    /// The journal has holes that no start has marked yet.
+    /// Whether the journal has missing records that no start has yet flagged in the checkpoint.
     journal_lost: bool,
 }
 
-impl Work<'_> {
+impl Repairer<'_> {
     fn step(&mut self, step: Step) {
         match &step {
             Step::Unsaved(_) => self.repaired.unsaved += 1,
             Step::Refused { .. } => self.repaired.refused += 1,
             _ => self.repaired.files += 1,
         }
-        (self.tell)(step);
+        (self.on_step)(step);
     }
 
     fn refuse(&mut self, file: &Path, reason: impl Into<String>) {
@@ -157,14 +158,18 @@ impl Work<'_> {
             match whole {
                 Some(identity) if damaged => {
                     self.step(Step::RewriteStamp { file: stamp.path.clone() });
-                    if self.how.write {
+                    if self.options.write {
                         dir.write_stamp(&**self.writable, identity).map_err(OfflineError::io(&stamp.path))?;
                     }
                 }
-                _ if damaged => self.refuse(&stamp.path, "no other directory proves whose it is"),
+                _ if damaged => self.refuse(
+                    &stamp.path,
+                    "the identity file is damaged, and no other directory has an intact identity file to \
+                     restore it from",
+                ),
                 _ if matches!(&stamp.found, Ok(found) if found.as_ref() != whole || whole.is_none()) => {
-                    let reason =
-                        "its stamp is missing or names another bookie: put the right directory in its place";
+                    let reason = "the identity file is missing or belongs to another bookie: replace the directory \
+                         with the correct one";
                     self.refuse(&stamp.path, reason);
                 }
                 _ => {}
@@ -173,7 +178,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Writes every copy of the checkpoint anew when one is damaged or its content must change.
+    /// Rewrites every copy of the checkpoint if a copy is damaged or the repair has changed the checkpoint's
+    /// content.
     fn checkpoint(&mut self) -> Result<(), OfflineError> {
         let store = self.store;
         let path = store.checkpoint_path();
@@ -182,7 +188,8 @@ impl Work<'_> {
             Ok(None) => return Ok(()),
             Err(error) => {
                 let reason = format!(
-                    "{error}: what it said of fences and master keys is nowhere else; give the bookie up and re-replicate its ledgers from other bookies"
+                    "{error}: its fences and master keys are stored nowhere else; decommission this bookie \
+                     and re-replicate its ledgers from other bookies"
                 );
                 self.refuse(&path, reason);
                 return Ok(());
@@ -204,7 +211,7 @@ impl Work<'_> {
             self.step(Step::RewriteCheckpoint { file: dir.join(checkpoint::NAME) });
         }
         let some_damaged = store.dirs.all().any(|dir| damaged(&dir));
-        if !self.how.write || (new == *found && !some_damaged) {
+        if !self.options.write || (new == *found && !some_damaged) {
             return Ok(());
         }
         new.number += 1;
@@ -216,14 +223,18 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Handles the mark of a start that found acknowledged journal records missing.
+    /// Clears the checkpoint's flag for missing journal records if the operator accepts the loss, and
+    /// otherwise reports that the repair is refused.
     fn incomplete(&mut self, path: &Path, new: &mut Checkpoint) {
-        let reason = "an earlier start found acknowledged journal records missing, and named them in its log: the bookie takes no adds and calls nothing absent. Re-replicate its ledgers from other bookies first, then use --accept-loss";
+        let reason = "an earlier start found that acknowledged journal records are missing and logged their \
+             sequence numbers; the bookie is read-only and reports no entry as absent: re-replicate its \
+             ledgers from other bookies first, then use --accept-loss";
         if self.journal_lost {
-            // The next start would set the mark again.
+            // Clearing the flag is pointless, because the next start would find the missing records and set
+            // it again.
             return;
         }
-        if self.how.accept_loss {
+        if self.options.accept_loss {
             self.step(Step::AcceptLoss { file: path.to_owned() });
             new.incomplete = false;
         } else {

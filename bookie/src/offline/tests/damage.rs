@@ -1,12 +1,14 @@
-//! Random flips and cuts: `verify` finds each that matters, names what it hits, and is silent about the rest.
+//! Tests `verify` with random bit flips and truncations. It must find and identify all damage that matters,
+//! and report nothing else.
 
 use magnetar_common::random::{Random, SeededRandom};
 
 use super::roles::{Role, roles};
 use super::*;
-use crate::offline::{Weight, What};
+use crate::offline::{FindingKind, Severity};
 
-/// The finding about a flipped bit in a byte of this role, or why there is none.
+/// Asserts that `findings` is the expected result of flipping a bit at offset `at`, in a byte with this
+/// `role`.
 fn check(role: &Role, at: u64, findings: &[Finding]) {
     let only = || {
         assert_eq!(findings.len(), 1, "{findings:?}");
@@ -17,30 +19,33 @@ fn check(role: &Role, at: u64, findings: &[Finding]) {
         (from..from + finding.bytes.unwrap()).contains(&at)
     };
     match role {
-        Role::Whole(What::Checkpoint) => assert!(findings.iter().any(|found| found.what == What::Checkpoint)),
-        // A flip can also make the version a newer one.
+        Role::Whole(FindingKind::Checkpoint) => {
+            assert!(findings.iter().any(|found| found.what == FindingKind::Checkpoint))
+        }
+        // A flipped bit can also turn the format version into a newer version.
         Role::Whole(what) => assert!(only().what == *what || only().detail.contains("newer")),
         Role::Entry { ledger, entry, offset } => {
             let found = only();
             let named = (found.what, found.ledger, found.entry, found.ids_certain, found.offset);
-            assert_eq!(named, (What::Entry, Some(*ledger), Some(*entry), true, Some(*offset)));
+            assert_eq!(named, (FindingKind::Entry, Some(*ledger), Some(*entry), true, Some(*offset)));
             assert!(is_in(found) && !found.harmless);
         }
-        Role::Slot => assert!(findings.iter().all(|found| found.what == What::Slot && is_in(found))),
-        Role::LogHeader => assert!(only().what == What::LogHeader && only().harmless),
-        Role::LogIndex => assert!(only().what == What::LogIndex && !only().harmless),
-        Role::SegmentHeader => assert_eq!(only().what, What::SegmentHeader),
-        Role::SegmentMark => assert!(only().what == What::NeverBegun && only().harmless),
-        Role::Record { last_batch: true, .. } => assert_eq!(only().what, What::TornTail),
+        Role::Slot => assert!(findings.iter().all(|found| found.what == FindingKind::Slot && is_in(found))),
+        Role::LogHeader => assert!(only().what == FindingKind::LogHeader && only().harmless),
+        Role::LogIndex => assert!(only().what == FindingKind::LogIndex && !only().harmless),
+        Role::SegmentHeader => assert_eq!(only().what, FindingKind::SegmentHeader),
+        Role::SegmentMark => assert!(only().what == FindingKind::NeverBegun && only().harmless),
+        Role::Record { last_batch: true, .. } => assert_eq!(only().what, FindingKind::TornTail),
         Role::Record { place, entry, offset, covered, .. } => {
             let found = only();
             assert_eq!(
                 (found.what, found.sequences),
-                (What::JournalRecord, Some((place.sequence, place.sequence)))
+                (FindingKind::JournalRecord, Some((place.sequence, place.sequence)))
             );
             assert_eq!(found.ledger.zip(found.entry), *entry);
             assert_eq!(found.offset, Some(*offset));
-            // Behind the last record of a segment nothing tells what its length should have been.
+            // If the length field of a segment's last record is damaged, its true length cannot be
+            // determined.
             let in_length = (offset + 4..offset + 8).contains(&at);
             assert!(in_length || found.ids_certain == entry.is_some());
             assert!(is_in(found) && found.harmless == *covered);
@@ -69,7 +74,7 @@ fn every_flipped_bit_that_matters_is_found_and_named() {
     for round in 0..2000 {
         let path = paths[random.below(paths.len() as u64) as usize];
         let roles = &roles[path];
-        // Half of the flips keep to the bytes that matter: most of a segment file is yet unwritten.
+        // Half of the flips target only meaningful bytes, because most of a segment file is still unwritten.
         let meaning: Vec<_> = (0..roles.len()).filter(|at| roles[*at] != Role::Nothing).collect();
         let at = if round % 2 == 0 && !meaning.is_empty() {
             meaning[random.below(meaning.len() as u64) as usize]
@@ -84,7 +89,7 @@ fn every_flipped_bit_that_matters_is_found_and_named() {
         eprintln!("round {round}: {} byte {at} bit {bit}: {:?}", path.display(), roles[at]);
         seen.insert(std::mem::discriminant(&roles[at]));
         check(&roles[at], at as u64, &findings);
-        let torn = findings.iter().any(|found| found.weight == Weight::Note);
+        let torn = findings.iter().any(|found| found.weight == Severity::Note);
         assert_eq!(verified.clean(), torn || findings.is_empty());
         if findings.is_empty() {
             let copy = storage.crash(Unsynced::Kept);
@@ -94,7 +99,7 @@ fn every_flipped_bit_that_matters_is_found_and_named() {
         }
         storage.overwrite(path, &before[path]).unwrap();
     }
-    // Whether a file was made ready ahead when the store was closed is a matter of time.
+    // Whether a preallocated file exists when the store is closed depends on timing.
     seen.remove(&std::mem::discriminant(&Role::SegmentMark));
     assert_eq!(seen.len(), 8, "every kind of byte was hit");
 }
@@ -113,7 +118,7 @@ fn every_cut_file_is_found_or_has_lost_nothing() {
         storage.overwrite(path, &before[path][..cut]).unwrap();
         let (findings, _) = verified(&storage);
         eprintln!("{} cut at {cut}: {:?}", path.display(), roles[path][cut]);
-        // A journal that ends with a whole batch, and zeros behind it, may have been longer: nothing in it can tell.
+        // A journal truncated between batches cannot be distinguished from a shorter journal.
         let zeros = |offset: usize| before[path][offset..cut].iter().all(|byte| *byte == 0);
         let ends_with_batch = roles[path][cut].record().is_some_and(|(_, offset)| zeros(offset));
         if findings.is_empty() && !ends_with_batch {
@@ -125,7 +130,7 @@ fn every_cut_file_is_found_or_has_lost_nothing() {
         }
         storage.overwrite(path, &before[path]).unwrap();
     }
-    assert!(clean > 0 && clean < 150, "{clean} cuts of 200 mattered not");
+    assert!(clean > 0 && clean < 150, "{clean} of 200 truncations were harmless");
 }
 
 #[test]
@@ -133,8 +138,8 @@ fn a_missing_file_is_named() {
     for (path, expected) in files(&store()).keys().filter_map(|path| {
         let name = path.file_name()?.to_str()?;
         let what = match name {
-            _ if name.ends_with(".identity") => What::Identity,
-            _ if name.ends_with(".elog") => What::MissingLog,
+            _ if name.ends_with(".identity") => FindingKind::Identity,
+            _ if name.ends_with(".elog") => FindingKind::MissingLog,
             _ => return None,
         };
         Some((path.clone(), what))
@@ -169,5 +174,5 @@ fn a_whole_page_of_zeros_in_the_journal_is_a_hole_and_not_its_end() {
     let sequences: Vec<_> = findings.iter().map(|found| found.sequences).collect();
     assert_eq!(sequences, [Some((records[1].0, records[3].0))], "{findings:?}");
     let running = open(&storage).unwrap();
-    assert!(running.engine.mode().borrow().is_read_only(), "replay agrees");
+    assert!(running.engine.mode().borrow().is_read_only(), "replay also detects the hole");
 }

@@ -1,4 +1,4 @@
-//! What the tools tell of an undamaged store.
+//! Tests what the inspection tools report for an undamaged store.
 
 use super::*;
 use crate::offline::{FileState, OfflineError, SegmentUse, inspect, inspect_file, inspect_ledger};
@@ -24,7 +24,7 @@ fn an_inventory_counts_what_was_stored() {
 }
 
 #[test]
-fn a_ledger_is_told_as_a_start_would_know_it() {
+fn a_ledger_is_reported_as_a_restart_would_see_it() {
     let storage: Arc<dyn Storage> = Arc::new(store());
     let found = inspect_ledger(&storage, &dirs(), LedgerId(FENCED)).unwrap();
     assert!(found.known && found.fenced && found.master_key && found.explicit_lac);
@@ -40,7 +40,7 @@ fn a_ledger_is_told_as_a_start_would_know_it() {
 }
 
 #[test]
-fn a_file_is_told_by_its_name() {
+fn a_file_is_found_by_its_name() {
     let memory = store();
     let storage: Arc<dyn Storage> = Arc::new(memory.clone());
     for path in files(&memory).keys() {

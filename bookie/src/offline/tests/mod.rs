@@ -1,4 +1,5 @@
-//! A small store made by the real engine, damaged in every way, against the tools.
+//! Tests the offline tools on a small store that the real engine wrote and that is then damaged in various
+//! ways.
 
 mod damage;
 mod inspect;
@@ -23,7 +24,8 @@ use crate::testing::{KEY, add, instance};
 const JOURNAL: &str = "/journal";
 const LEDGERS: [&str; 2] = ["/ledgers-a", "/ledgers-b"];
 
-/// What the store holds: ledgers 1 to 4, ten entries each; the last ones only in the journal. Ledger 3 is fenced.
+/// The content of the test store: ledgers 1 to 4 with ten entries each, of which the last are only in the
+/// journal. Ledger 3 is fenced.
 const LEDGER_COUNT: u64 = 4;
 const ENTRY_COUNT: u64 = 10;
 const FENCED: u64 = 3;
@@ -62,7 +64,7 @@ fn open(storage: &MemoryStorage) -> Result<Running, crate::OpenError> {
 }
 
 impl Running {
-    /// One batch, durable when this returns.
+    /// Runs `act` in one engine turn and waits until its records are durable.
     fn batch(&self, act: impl FnOnce(&mut Turn<'_, ()>)) {
         let mut turn = self.engine.turn();
         act(&mut turn);
@@ -70,7 +72,7 @@ impl Running {
         self.done.recv().unwrap();
     }
 
-    /// Everything is as it was stored.
+    /// Asserts that all entries and ledger states are as they were stored.
     fn holds_everything(&self) {
         for ledger in 1..=LEDGER_COUNT {
             for entry in 0..ENTRY_COUNT {
@@ -81,11 +83,14 @@ impl Running {
             assert_eq!(turn.explicit_lac(LedgerId(ledger)), Some(explicit_lac(ledger)));
             assert_eq!(turn.last_add_confirmed(LedgerId(ledger)), Some(EntryId(ENTRY_COUNT - 2)));
             assert_eq!(turn.fence(LedgerId(ledger), &KEY), Ok(ledger == FENCED), "{ledger}");
-            assert!(turn.fence(LedgerId(ledger), &[9; 20]).is_err(), "the master key of {ledger}");
+            assert!(
+                turn.fence(LedgerId(ledger), &[9; 20]).is_err(),
+                "ledger {ledger} must keep its master key"
+            );
         }
     }
 
-    /// `None` when it cannot be read, or is not there.
+    /// Reads an entry. Returns `None` if the entry is unreadable or absent.
     fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         let found = self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry)));
         match found {
@@ -96,7 +101,8 @@ impl Running {
     }
 }
 
-/// Two logs, one a directory; then a journal of several segments that no checkpoint covers, ending in a batch of three.
+/// Builds the test store: one entry log in each of two directories, followed by several journal segments that
+/// no checkpoint covers. The last batch has three records.
 fn store() -> MemoryStorage {
     let storage = MemoryStorage::new();
     let shared: Arc<dyn Storage> = Arc::new(storage.clone());
@@ -150,7 +156,7 @@ fn verified(storage: &MemoryStorage) -> (Vec<Finding>, Verified) {
     (findings, verified)
 }
 
-/// The store's entry logs, oldest first.
+/// Returns the paths of the store's entry logs, oldest first.
 fn logs(storage: &MemoryStorage) -> Vec<PathBuf> {
     let mut logs: Vec<_> =
         files(storage).into_keys().filter(|path| path.to_string_lossy().ends_with(".elog")).collect();

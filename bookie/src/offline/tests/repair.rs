@@ -1,12 +1,12 @@
-//! What a repair brings back, what it refuses, and that it hides nothing.
+//! Tests what a repair recovers, what it refuses to do, and that it never hides a loss.
 
 use super::roles::Role;
 use super::*;
 use crate::journal::segment::SegmentHeader;
-use crate::offline::{OfflineError, Repair, Repaired, Step, What, repair};
+use crate::offline::{FindingKind, OfflineError, Repair, Repaired, Step, repair};
 
 const WRITE: Repair = Repair { write: true, accept_loss: false };
-const GIVE_UP: Repair = Repair { write: true, accept_loss: true };
+const ACCEPT_LOSS: Repair = Repair { write: true, accept_loss: true };
 
 fn repaired(storage: &MemoryStorage, how: Repair) -> (Vec<Step>, Repaired) {
     let shared: Arc<dyn Storage> = Arc::new(storage.clone());
@@ -15,7 +15,7 @@ fn repaired(storage: &MemoryStorage, how: Repair) -> (Vec<Step>, Repaired) {
     (steps, repaired)
 }
 
-/// An entry in the journal that no checkpoint covers and that had been durable.
+/// Returns the file and offset of a durable journal record that no checkpoint covers.
 fn a_live_record(storage: &MemoryStorage) -> (PathBuf, usize) {
     let is_live = |role: &Role| matches!(role, Role::Record { covered: false, last_batch: false, .. });
     let found = |(path, roles): (&PathBuf, &Vec<Role>)| Some((path.clone(), roles.iter().position(is_live)?));
@@ -28,7 +28,8 @@ fn flip(storage: &MemoryStorage, path: &Path, at: usize) {
     storage.overwrite(path, &bytes).unwrap();
 }
 
-/// Bytes from the end of a log of the store: 12 entries in 4 runs.
+/// Distances in bytes from the end of a test entry log, which has 12 entries in 4 runs, to its footer and its
+/// slots.
 const FOOTER: usize = 68;
 const SLOTS: usize = FOOTER + 4 * 32 + 13 * 8;
 
@@ -45,9 +46,9 @@ fn a_log_with_a_damaged_index_serves_everything_again() {
         flip(&storage, log, at);
         let damaged = files(&storage);
 
-        let (planned, told) = repaired(&storage, Repair::default());
-        assert_eq!((told.files, told.unsaved, told.refused), (1, 0, 0), "{planned:?}");
-        assert!(files(&storage) == damaged, "without consent nothing is written");
+        let (planned, totals) = repaired(&storage, Repair::default());
+        assert_eq!((totals.files, totals.unsaved, totals.refused), (1, 0, 0), "{planned:?}");
+        assert!(files(&storage) == damaged, "a dry run writes nothing");
 
         let (steps, _) = repaired(&storage, WRITE);
         assert!(matches!(&steps[..], [Step::RewriteLog { entries: 12, unreadable: 0, .. }]), "{steps:?}");
@@ -64,21 +65,21 @@ fn a_lost_entry_stays_unreadable_and_never_becomes_absent() {
     let storage = store();
     let log = &logs(&storage)[0];
     let end = storage.read(log).unwrap().len();
-    // The second entry, 1:1, is damaged; so is the slot of another one, which makes the log worth writing anew.
+    // Damage the second entry, 1:1. Also damage the slot of another entry, so that the log needs rewriting.
     flip(&storage, log, 40 + 60 + 30);
     flip(&storage, log, end - SLOTS + 8 * 7 + 6);
-    let (steps, told) = repaired(&storage, WRITE);
+    let (steps, totals) = repaired(&storage, WRITE);
     let [Step::Unsaved(lost), Step::RewriteLog { entries: 11, unreadable: 1, .. }] = &steps[..] else {
         panic!("{steps:?}");
     };
-    assert_eq!((lost.ledger, lost.entry, told.unsaved), (Some(1), Some(1), 1));
+    assert_eq!((lost.ledger, lost.entry, totals.unsaved), (Some(1), Some(1), 1));
 
     let (findings, _) = verified(&storage);
     let named: Vec<_> = findings.iter().map(|f| (f.what, f.ledger, f.entry)).collect();
-    assert_eq!(named, [(What::Entry, Some(1), Some(1))]);
+    assert_eq!(named, [(FindingKind::Entry, Some(1), Some(1))]);
     let running = open(&storage).unwrap();
     let Lookup::OnDisk(place) = running.engine.turn().lookup(LedgerId(1), Some(EntryId(1))) else {
-        panic!("it must not be absent");
+        panic!("a lost entry must not be reported as absent");
     };
     assert!(place.read(1, 0).is_err());
     assert_eq!(running.read(1, 2), Some(add(1, 2).body));
@@ -86,18 +87,18 @@ fn a_lost_entry_stays_unreadable_and_never_becomes_absent() {
 }
 
 #[test]
-fn entries_without_names_are_given_up_only_with_consent() {
+fn entries_with_unknown_ids_are_dropped_only_with_accept_loss() {
     let storage = store();
     let log = &logs(&storage)[1];
     let bytes = storage.read(log).unwrap();
     storage.overwrite(log, &bytes[..bytes.len() / 2]).unwrap();
     let damaged = files(&storage);
-    let (steps, told) = repaired(&storage, WRITE);
-    assert!(told.refused == 1 && told.files == 0 && told.unsaved > 0, "{steps:?}");
+    let (steps, totals) = repaired(&storage, WRITE);
+    assert!(totals.refused == 1 && totals.files == 0 && totals.unsaved > 0, "{steps:?}");
     assert!(files(&storage) == damaged);
 
-    let (steps, told) = repaired(&storage, GIVE_UP);
-    assert_eq!((told.refused, told.files), (0, 1), "{steps:?}");
+    let (steps, totals) = repaired(&storage, ACCEPT_LOSS);
+    assert_eq!((totals.refused, totals.files), (0, 1), "{steps:?}");
     assert!(verified(&storage).1.clean());
     let running = open(&storage).unwrap();
     let whole = (1..=LEDGER_COUNT)
@@ -115,8 +116,8 @@ fn a_repair_cut_short_between_its_renames_goes_on() {
     let bytes = storage.read(log).unwrap();
     storage.overwrite(log, &bytes[..bytes.len() - 1]).unwrap();
     storage.rename(log, &aside(log)).unwrap();
-    let (steps, told) = repaired(&storage, WRITE);
-    assert_eq!((told.files, told.refused), (1, 0), "{steps:?}");
+    let (steps, totals) = repaired(&storage, WRITE);
+    assert_eq!((totals.files, totals.refused), (1, 0), "{steps:?}");
     assert!(verified(&storage).1.clean());
     open(&storage).unwrap().holds_everything();
 }
@@ -133,19 +134,19 @@ fn a_damaged_segment_header_or_stamp_is_written_anew() {
     flip(&storage, &segment, 40);
     flip(&storage, &stamp, 3);
     open(&storage.crash(Unsynced::Kept)).unwrap().holds_everything();
-    let (steps, told) = repaired(&storage, WRITE);
-    assert_eq!((told.files, told.refused), (2, 0), "{steps:?}");
+    let (steps, totals) = repaired(&storage, WRITE);
+    assert_eq!((totals.files, totals.refused), (2, 0), "{steps:?}");
     assert!(files(&storage) == before);
 }
 
 #[test]
-fn a_damaged_journal_record_is_told_and_left_alone() {
+fn a_damaged_journal_record_is_reported_and_left_unchanged() {
     let storage = store();
     let (segment, at) = a_live_record(&storage);
     flip(&storage, &segment, at + 40);
     let damaged = files(&storage);
-    let (steps, told) = repaired(&storage, WRITE);
-    assert_eq!((told.files, told.unsaved, told.refused), (0, 1, 1), "{steps:?}");
+    let (steps, totals) = repaired(&storage, WRITE);
+    assert_eq!((totals.files, totals.unsaved, totals.refused), (0, 1, 1), "{steps:?}");
     assert!(files(&storage) == damaged);
 }
 
@@ -169,9 +170,9 @@ fn a_damaged_copy_of_the_checkpoint_is_made_whole_from_another() {
     let storage = store();
     let copy = Path::new(LEDGERS[1]).join("checkpoint");
     flip(&storage, &copy, 40);
-    let (steps, told) = repaired(&storage, Repair::default());
+    let (steps, totals) = repaired(&storage, Repair::default());
     assert!(matches!(&steps[..], [Step::RewriteCheckpoint { file }] if *file == copy), "{steps:?}");
-    assert!(!told.written && !verified(&storage).1.clean());
+    assert!(!totals.written && !verified(&storage).1.clean());
     repaired(&storage, WRITE);
     assert!(verified(&storage).1.clean());
     open(&storage).unwrap().holds_everything();
@@ -183,7 +184,7 @@ fn a_missing_log_is_forgotten_only_with_consent() {
     storage.remove(&logs(&storage)[0]).unwrap();
     assert_eq!(repaired(&storage, WRITE).1.refused, 1);
     assert!(!verified(&storage).1.clean());
-    let (steps, _) = repaired(&storage, GIVE_UP);
+    let (steps, _) = repaired(&storage, ACCEPT_LOSS);
     assert!(matches!(&steps[..], [Step::DropLog { .. }]), "{steps:?}");
     assert!(verified(&storage).1.clean());
     let running = open(&storage).unwrap();
@@ -197,17 +198,21 @@ fn the_mark_of_a_damaged_journal_goes_only_with_consent() {
     let storage = store();
     let (segment, at) = a_live_record(&storage);
     flip(&storage, &segment, at + 40);
-    let (steps, told) = repaired(&storage, GIVE_UP);
-    assert_eq!((told.files, told.unsaved, told.refused), (0, 1, 1), "no start has seen it yet: {steps:?}");
+    let (steps, totals) = repaired(&storage, ACCEPT_LOSS);
+    assert_eq!(
+        (totals.files, totals.unsaved, totals.refused),
+        (0, 1, 1),
+        "no start has flagged the damage yet: {steps:?}"
+    );
     let running = open(&storage).unwrap();
     assert!(running.engine.mode().borrow().is_read_only());
     running.engine.close().unwrap();
 
     let marked = storage.crash(Unsynced::Kept);
     let (findings, _) = verified(&marked);
-    assert!(findings.iter().any(|found| found.what == What::Incomplete), "{findings:?}");
+    assert!(findings.iter().any(|found| found.what == FindingKind::Incomplete), "{findings:?}");
     assert_eq!(repaired(&marked, WRITE).1.refused, 1);
-    let (steps, _) = repaired(&marked, GIVE_UP);
+    let (steps, _) = repaired(&marked, ACCEPT_LOSS);
     assert!(matches!(&steps[..], [Step::AcceptLoss { .. }]), "{steps:?}");
     assert!(verified(&marked).1.clean());
     let running = open(&marked).unwrap();

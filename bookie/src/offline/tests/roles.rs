@@ -1,17 +1,18 @@
-//! What each byte of the store means, found by walking the undamaged files.
+//! Determines the purpose of each byte in the test store by parsing its undamaged files.
 
 use super::*;
 use crate::checkpoint::Checkpoint;
 use crate::entry_log::format::{self, ENTRY_HEADER_BYTES, FOOTER_BYTES, Footer};
 use crate::journal::record::{self, Record, RecordPosition};
 use crate::journal::segment;
-use crate::offline::What;
+use crate::offline::FindingKind;
 
-/// What a byte belongs to, found by walking the undamaged bytes.
+/// The structure to which a byte of an undamaged file belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// A whole small file under one checksum, or compared with others.
-    Whole(What),
+    /// A small file or structure that is verified as a whole, by a checksum or by comparison with other
+    /// files.
+    Whole(FindingKind),
     Entry {
         ledger: u64,
         entry: u64,
@@ -21,7 +22,7 @@ pub(super) enum Role {
     LogIndex,
     LogHeader,
     SegmentHeader,
-    /// Of a file that was made ready for a segment.
+    /// The preallocation mark of a file that was prepared for a segment.
     SegmentMark,
     Record {
         place: RecordPosition,
@@ -34,7 +35,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// The sequence and offset of a journal record.
+    /// Returns the sequence number and the offset of the journal record to which this byte belongs.
     pub(super) fn record(&self) -> Option<(u64, usize)> {
         match self {
             Role::Record { place, offset, .. } => Some((place.sequence, *offset as usize)),
@@ -92,7 +93,7 @@ fn roles_of_segment(id: u64, bytes: &[u8], last_batch: u64, covered: u64) -> Vec
     roles
 }
 
-/// The role of every byte of the store.
+/// Returns the role of every byte in every file of the store.
 pub(super) fn roles(storage: &MemoryStorage) -> BTreeMap<PathBuf, Vec<Role>> {
     let files = files(storage);
     let checkpoint = files[&Path::new(LEDGERS[0]).join("checkpoint")].clone();
@@ -110,8 +111,8 @@ pub(super) fn roles(storage: &MemoryStorage) -> BTreeMap<PathBuf, Vec<Role>> {
     });
     let last_batch = last_batch.max().unwrap();
     let role_of = |path: &PathBuf, bytes: &Vec<u8>| match name(path) {
-        name if name == "checkpoint" => vec![Role::Whole(What::Checkpoint); bytes.len()],
-        name if name.ends_with(".identity") => vec![Role::Whole(What::Identity); bytes.len()],
+        name if name == "checkpoint" => vec![Role::Whole(FindingKind::Checkpoint); bytes.len()],
+        name if name.ends_with(".identity") => vec![Role::Whole(FindingKind::Identity); bytes.len()],
         name if name.ends_with(".elog") => roles_of_log(bytes),
         name => match segment::parse_file_name(&name) {
             Some(id) => roles_of_segment(id, bytes, last_batch, covered),

@@ -1,11 +1,11 @@
-//! The list of entries that a bookie holds of a ledger, as V3 answers carry it.
+//! Encodes the list of entries that a bookie stores for a ledger, in the format of V3 responses.
 //!
 //! ```text
 //! version:i32 = 0 | groups:i32 | zeros to 64 | { first_start:i64 | last_start:i64 | size:i32 | period:i32 }*
 //! ```
 //!
-//! A group is `size` consecutive entries from each start on, starts lying `period` apart from the first to the last one.
-//! One run of entries is a group with one start and period 0. Big-endian.
+//! A group describes runs of `size` consecutive entries. The runs start `period` apart, from `first_start` to
+//! `last_start`. A single run is a group with equal starts and a period of 0. Integers are big-endian.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_proto_base::ids::EntryId;
@@ -13,16 +13,16 @@ use magnetar_proto_base::ids::EntryId;
 const HEADER_BYTES: usize = 64;
 const GROUP_BYTES: usize = 24;
 
-/// Equal runs at equal distances.
+/// A group of equally long runs of entries that start at regular intervals.
 struct Group {
     first_start: u64,
     last_start: u64,
     size: u64,
-    /// 0 as long as there is one start.
+    /// The distance between the starts of consecutive runs, or 0 if the group has only one run.
     period: u64,
 }
 
-/// Encodes ascending entry ids.
+/// Encodes a list of entry ids, which must be in ascending order.
 pub(crate) fn encode(entries: &[EntryId]) -> Bytes {
     let groups = groups(entries);
     let mut out = BytesMut::with_capacity(HEADER_BYTES + groups.len() * GROUP_BYTES);

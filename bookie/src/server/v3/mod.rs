@@ -1,4 +1,4 @@
-//! Requests of protocol version 3.
+//! Decodes requests of BookKeeper protocol version 3.
 
 pub(super) mod availability;
 pub(super) mod response;
@@ -15,16 +15,17 @@ use magnetar_proto_bookkeeper::v3::{
 };
 
 use super::Shared;
-use super::answer::{Answer, ReadOp};
 use super::batch::{Fence, Request, Wire};
 use super::long_poll::LongPoll;
+use super::reply::{ReadOp, Reply};
 use crate::engine::Add;
 use crate::metrics::RequestKind;
 
-/// Explicit LACs are two numbers and a digest.
+/// Maximum size of an explicit LAC body, which holds only two numbers and a digest.
 const LAC_BODY_BYTES_MAX: usize = 256;
 
-/// Parses one frame. A well-formed request that makes no sense becomes one whose answer is ready.
+/// Decodes one V3 frame into a request. A well-formed but invalid request becomes a `Request::Ready` with an
+/// error response.
 pub(super) fn parse(frame: Bytes) -> Result<Request, prost::DecodeError> {
     let packet = decode_request(frame)?;
     let header = response_header(&packet.header);
@@ -53,7 +54,7 @@ fn operation(header: &BkPacketHeader, packet: &Packet) -> Result<Request, Code> 
         }
         OperationType::ForceLedger => {
             let ledger = ledger(packet.force_ledger_request.as_ref().ok_or(Code::BadRequest)?.ledger_id)?;
-            Ok(Request::Force { answer: response::forced(header, ledger) })
+            Ok(Request::Force { reply: response::forced(header, ledger) })
         }
         OperationType::GetListOfEntriesOfLedger => {
             let request = packet.get_list_of_entries_of_ledger_request.as_ref().ok_or(Code::BadRequest)?;
@@ -65,7 +66,7 @@ fn operation(header: &BkPacketHeader, packet: &Packet) -> Result<Request, Code> 
         }
         OperationType::Auth => Ok(Request::Ready(response::authenticated(header))),
         OperationType::StartTls => Ok(Request::StartTls { header: *header }),
-        // Upstream never implemented these.
+        // BookKeeper does not implement these operations in V3 either.
         OperationType::RangeReadEntry | OperationType::RangeAddEntry | OperationType::BatchReadEntry => {
             Err(Code::BadRequest)
         }
@@ -76,7 +77,7 @@ fn ledger(id: i64) -> Result<LedgerId, Code> {
     LedgerId::from_wire(id).ok_or(Code::BadRequest)
 }
 
-/// -1 is the last entry; other negative ids make no sense.
+/// Converts a wire entry id. -1 means the last entry and becomes `None`, and other negative ids are invalid.
 fn entry_or_last(id: i64) -> Result<Option<EntryId>, Code> {
     match id {
         EntryId::NONE_ON_WIRE => Ok(None),
@@ -88,7 +89,8 @@ fn master_key(key: &[u8]) -> Result<[u8; 20], Code> {
     key.try_into().map_err(|_| Code::Unauthorized)
 }
 
-/// The flag for deferred sync has no effect: every add is durable when it is answered.
+/// Converts a V3 add request. The deferred-sync flag is ignored, because every add is durable before its
+/// response is sent.
 fn add(header: &BkPacketHeader, high_priority: bool, request: &AddRequest) -> Result<Request, Code> {
     let body = BodyHeader::decode(&request.body).map_err(|_| Code::BadRequest)?;
     if body.ledger_id.to_wire() != request.ledger_id || body.entry_id.to_wire() != request.entry_id {
@@ -132,7 +134,7 @@ fn read(header: &BkPacketHeader, request: &ReadRequest) -> Result<Request, Code>
 }
 
 fn write_lac(header: &BkPacketHeader, request: &WriteLacRequest) -> Result<Request, Code> {
-    // It stays in memory for as long as the ledger lives.
+    // The size is limited because the body stays in memory for the lifetime of the ledger.
     if request.body.len() > LAC_BODY_BYTES_MAX {
         return Err(Code::BadRequest);
     }
@@ -145,8 +147,8 @@ fn write_lac(header: &BkPacketHeader, request: &WriteLacRequest) -> Result<Reque
     })
 }
 
-/// Tells the bookie's space. Asks the file system.
-pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> Answer {
+/// Builds the response with the bookie's total and free disk space. Blocks while querying the file system.
+pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> Reply {
     const TOTAL: i64 = 1;
     const FREE: i64 = 2;
     let metrics = shared.engine.metrics();
@@ -160,7 +162,8 @@ pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> 
             response::info(header, Code::Ok, wanted(TOTAL, total), wanted(FREE, free))
         }
         Err(error) => {
-            tracing::error!(%error, "cannot tell the space of the ledger directories");
+            tracing::error!(%error, "could not read the disk space of the ledger directories; returning an I/O error to the \
+                 client");
             response::info(header, Code::Io, None, None)
         }
     }

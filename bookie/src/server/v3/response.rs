@@ -1,4 +1,5 @@
-//! Answers of protocol version 3: each repeats its code inside, where clients look.
+//! Builds responses of BookKeeper protocol version 3. Each response repeats its status code in the
+//! operation's inner message, because clients read the code from there.
 
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -9,19 +10,19 @@ use magnetar_proto_bookkeeper::v3::{
     WriteLacResponse,
 };
 
-use crate::server::answer::Answer;
+use crate::server::reply::Reply;
 use crate::server::v2::no_authentication;
 
 fn bare(header: &BkPacketHeader, code: Code) -> Response {
     Response { header: *header, status: code.to_v3() as i32, ..Default::default() }
 }
 
-fn answer(response: Response) -> Answer {
-    Answer::V3(Box::new(response))
+fn reply(response: Response) -> Reply {
+    Reply::V3(Box::new(response))
 }
 
-/// The answer to a request that makes no sense, with the inner message of its operation as far as possible.
-pub(crate) fn failed(header: &BkPacketHeader, packet: &Request, code: Code) -> Answer {
+/// Builds the error response to an invalid request, including the operation's inner message where possible.
+pub(crate) fn failed(header: &BkPacketHeader, packet: &Request, code: Code) -> Reply {
     let status = code.to_v3() as i32;
     let mut response = bare(header, code);
     if let Some(read) = &packet.read_request {
@@ -43,7 +44,7 @@ pub(crate) fn failed(header: &BkPacketHeader, packet: &Request, code: Code) -> A
         response.read_lac_response =
             Some(ReadLacResponse { status, ledger_id: read.ledger_id, ..Default::default() });
     }
-    answer(response)
+    reply(response)
 }
 
 pub(crate) fn added(header: &BkPacketHeader, code: Code, ledger: LedgerId, entry: EntryId) -> Response {
@@ -53,40 +54,40 @@ pub(crate) fn added(header: &BkPacketHeader, code: Code, ledger: LedgerId, entry
     response
 }
 
-/// What an answer tells of a ledger's LAC.
+/// The LAC information in a read response.
 #[derive(Clone, Copy)]
-pub(crate) struct ToldLac {
-    /// `None` tells that there is none.
+pub(crate) struct ReportedLac {
+    /// The ledger's LAC, or `None` to report that the ledger has no LAC.
     pub(crate) lac: Option<EntryId>,
-    /// When it moved, in Unix milliseconds, where the read has waited for that.
+    /// The time at which the LAC advanced, in Unix milliseconds, if a long poll waited for that.
     pub(crate) moved_ms: Option<u64>,
 }
 
-impl From<Option<EntryId>> for ToldLac {
+impl From<Option<EntryId>> for ReportedLac {
     fn from(lac: Option<EntryId>) -> Self {
-        ToldLac { lac, moved_ms: None }
+        ReportedLac { lac, moved_ms: None }
     }
 }
 
-/// `lac` is set where the answer tells it.
+/// Builds a read response. The response includes the LAC only if `lac` is set.
 pub(crate) fn read(
     header: &BkPacketHeader,
     code: Code,
     ledger: LedgerId,
     entry_id: i64,
     body: Option<Bytes>,
-    lac: Option<ToldLac>,
-) -> Answer {
+    lac: Option<ReportedLac>,
+) -> Reply {
     let mut response = bare(header, code);
     response.read_response = Some(ReadResponse {
         status: response.status,
         ledger_id: ledger.to_wire(),
         entry_id,
         body,
-        max_lac: lac.map(|told| EntryId::option_to_wire(told.lac)),
-        lac_update_timestamp: lac.and_then(|told| i64::try_from(told.moved_ms?).ok()),
+        max_lac: lac.map(|reported| EntryId::option_to_wire(reported.lac)),
+        lac_update_timestamp: lac.and_then(|reported| i64::try_from(reported.moved_ms?).ok()),
     });
-    answer(response)
+    reply(response)
 }
 
 pub(crate) fn read_lac(
@@ -95,11 +96,11 @@ pub(crate) fn read_lac(
     ledger: LedgerId,
     lac_body: Option<Bytes>,
     last_entry_body: Option<Bytes>,
-) -> Answer {
+) -> Reply {
     let mut response = bare(header, code);
     let (status, ledger_id) = (response.status, ledger.to_wire());
     response.read_lac_response = Some(ReadLacResponse { status, ledger_id, lac_body, last_entry_body });
-    answer(response)
+    reply(response)
 }
 
 pub(crate) fn lac_written(header: &BkPacketHeader, code: Code, ledger: LedgerId) -> Response {
@@ -121,39 +122,39 @@ pub(crate) fn entries(
     code: Code,
     ledger: LedgerId,
     encoded: Option<Bytes>,
-) -> Answer {
+) -> Reply {
     let mut response = bare(header, code);
     response.get_list_of_entries_of_ledger_response = Some(GetListOfEntriesOfLedgerResponse {
         status: response.status,
         ledger_id: ledger.to_wire(),
         availability_of_entries_of_ledger: encoded,
     });
-    answer(response)
+    reply(response)
 }
 
-pub(crate) fn info(header: &BkPacketHeader, code: Code, total: Option<i64>, free: Option<i64>) -> Answer {
+pub(crate) fn info(header: &BkPacketHeader, code: Code, total: Option<i64>, free: Option<i64>) -> Reply {
     let mut response = bare(header, code);
     response.get_bookie_info_response = Some(GetBookieInfoResponse {
         status: response.status,
         total_disk_capacity: total,
         free_disk_space: free,
     });
-    answer(response)
+    reply(response)
 }
 
-pub(crate) fn authenticated(header: &BkPacketHeader) -> Answer {
+pub(crate) fn authenticated(header: &BkPacketHeader) -> Reply {
     let mut response = bare(header, Code::Ok);
     response.auth_response = Some(no_authentication());
-    answer(response)
+    reply(response)
 }
 
-/// The handshake may begin.
+/// Builds the response that accepts a TLS upgrade, after which the handshake starts.
 pub(crate) fn tls_begins(header: &BkPacketHeader) -> Response {
     let mut response = bare(header, Code::Ok);
     response.start_tls_response = Some(StartTlsResponse {});
     response
 }
 
-pub(crate) fn no_tls(header: &BkPacketHeader) -> Answer {
-    answer(bare(header, Code::BadRequest))
+pub(crate) fn no_tls(header: &BkPacketHeader) -> Reply {
+    reply(bare(header, Code::BadRequest))
 }

@@ -1,4 +1,4 @@
-//! Reads, and the answers of both protocol versions.
+//! Executes reads and builds the responses of both protocol versions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,47 +10,47 @@ use magnetar_proto_bookkeeper::{Code, v2};
 
 use super::Shared;
 use super::outbound::Queue;
-use super::read_queue::Waiting;
-use super::v3::response::{self, ToldLac};
+use super::read_queue::QueuedRead;
+use super::v3::response::{self, ReportedLac};
 use crate::cache::Span;
 use crate::engine::{EntryLocation, Lookup, Turn, is_entry};
 
-/// Fixed part of a batch read's answer as clients count it, and what each entry adds to its own size.
+/// The fixed size of a batch read response as clients count it, and the per-entry overhead.
 const BATCH_FIXED_BYTES: usize = 36;
 const BATCH_ENTRY_BYTES: usize = 4;
 
-/// The most that one batch read answers, whatever the client allows. Upstream's default.
+/// Maximum size of a batch read response, regardless of the client's limit. This is BookKeeper's default.
 const BATCH_BYTES_MAX: usize = 5 << 20;
 
-/// A whole answer.
-pub(crate) enum Answer {
+/// A complete response in either protocol version.
+pub(crate) enum Reply {
     V2(v2::Response),
     V3(Box<v3::Response>),
 }
 
-impl Answer {
-    /// Whether it tells success.
+impl Reply {
+    /// Returns whether the response reports success.
     pub(super) fn is_ok(&self) -> bool {
         match self {
-            Answer::V2(
+            Reply::V2(
                 v2::Response::Add { code, .. }
                 | v2::Response::Read { code, .. }
                 | v2::Response::BatchRead { code, .. },
             ) => *code == Code::Ok,
-            Answer::V2(v2::Response::Auth(_)) => true,
-            Answer::V3(response) => response.status == Code::Ok.to_v3() as i32,
+            Reply::V2(v2::Response::Auth(_)) => true,
+            Reply::V3(response) => response.status == Code::Ok.to_v3() as i32,
         }
     }
 
-    /// Bytes of entries in the answer.
+    /// Returns the total size of the entry bodies in the response.
     pub(super) fn body_bytes(&self) -> usize {
         match self {
-            Answer::V2(v2::Response::Read { body: Some(body), .. }) => body.len(),
-            Answer::V2(v2::Response::BatchRead { bodies, .. }) => {
+            Reply::V2(v2::Response::Read { body: Some(body), .. }) => body.len(),
+            Reply::V2(v2::Response::BatchRead { bodies, .. }) => {
                 bodies.iter().map(|body| BATCH_ENTRY_BYTES + body.len()).sum()
             }
-            Answer::V2(_) => 0,
-            Answer::V3(response) => {
+            Reply::V2(_) => 0,
+            Reply::V3(response) => {
                 let read = response.read_response.as_ref().and_then(|read| read.body.as_ref());
                 let last = response.read_lac_response.as_ref().and_then(|lac| lac.last_entry_body.as_ref());
                 read.or(last).map_or(0, Bytes::len)
@@ -58,32 +58,33 @@ impl Answer {
         }
     }
 
-    /// Appends the answer's frame; returns its size.
+    /// Appends the encoded response to `queue` and returns its size in bytes.
     pub(super) fn queue(self, queue: &mut Queue) -> usize {
         match self {
-            Answer::V2(v2::Response::Read { code, ledger_id, entry_id, body: Some(body) }) => {
+            Reply::V2(v2::Response::Read { code, ledger_id, entry_id, body: Some(body) }) => {
                 let bytes = body.len();
                 queue.push(|out| v2::encode_read_header(code, ledger_id, entry_id, bytes, out), Some(body))
             }
-            Answer::V2(v2::Response::BatchRead { code, ledger_id, first_entry, request_id, bodies }) => {
+            Reply::V2(v2::Response::BatchRead { code, ledger_id, first_entry, request_id, bodies }) => {
                 let bytes = bodies.iter().map(|body| BATCH_ENTRY_BYTES + body.len()).sum();
                 let header = |out: &mut BytesMut| {
                     v2::encode_batch_read_header(code, ledger_id, first_entry, request_id, bytes, out);
                 };
                 let mut queued = queue.push(header, None);
                 for body in bodies {
-                    let size = u32::try_from(body.len()).expect("bodies are bounded by the frame limit");
+                    let size = u32::try_from(body.len())
+                        .expect("the frame limit keeps the length of an entry body within a u32");
                     queued += queue.push(|out| out.put_u32(size), Some(body));
                 }
                 queued
             }
-            Answer::V2(response) => queue.push(|out| v2::encode_response(&response, out), None),
-            Answer::V3(response) => queue.push(|out| v3::encode(&*response, out), None),
+            Reply::V2(response) => queue.push(|out| v2::encode_response(&response, out), None),
+            Reply::V3(response) => queue.push(|out| v3::encode(&*response, out), None),
         }
     }
 }
 
-/// A read, with what its answer must repeat.
+/// A read request, with the fields that its response must echo.
 #[derive(Clone)]
 pub(crate) enum ReadOp {
     V2One {
@@ -103,12 +104,13 @@ pub(crate) enum ReadOp {
         entry: Option<EntryId>,
         with_lac: bool,
     },
-    /// A reader that follows the log: the LAC, and the entry after the one it has if that is confirmed.
+    /// A tailing read, which returns the LAC and also the entry that follows `after` if that entry is
+    /// confirmed.
     V3Next {
         header: BkPacketHeader,
         ledger: LedgerId,
         after: Option<EntryId>,
-        /// When the LAC moved beyond `after` while the read waited for that, in Unix milliseconds.
+        /// The time at which the LAC advanced beyond `after` during a long poll, in Unix milliseconds.
         lac_moved_ms: Option<u64>,
     },
     V3ReadLac {
@@ -117,22 +119,22 @@ pub(crate) enum ReadOp {
     },
 }
 
-/// Why a body is not there.
+/// The reason why an entry body could not be fetched.
 pub(super) enum Miss {
     Code(Code),
-    /// Only the disk has it, and this view does not read the disk.
+    /// The entry is only on disk, and this view cannot read from disk.
     Disk,
 }
 
-/// Where the parts of an answer come from.
+/// A source of entries and LACs from which read responses are built.
 pub(super) trait View {
-    /// The body of an entry, or of the last one.
+    /// Returns the body of an entry, or of the ledger's last entry if `entry` is `None`.
     fn fetch(&mut self, ledger: LedgerId, entry: Option<EntryId>) -> Result<Bytes, Miss>;
     fn last_add_confirmed(&mut self, ledger: LedgerId) -> Option<EntryId>;
     fn explicit_lac(&mut self, ledger: LedgerId) -> Option<Bytes>;
 }
 
-/// Memory only, under the engine's lock.
+/// A view that reads only from memory, under the engine lock.
 impl<T: Send + 'static> View for Turn<'_, T> {
     fn fetch(&mut self, ledger: LedgerId, entry: Option<EntryId>) -> Result<Bytes, Miss> {
         match self.lookup_counted(ledger, entry) {
@@ -151,7 +153,8 @@ impl<T: Send + 'static> View for Turn<'_, T> {
     }
 }
 
-/// The code for an entry that is not there. An entry that may exist is never told absent.
+/// Returns the status code for an entry that was not found. An entry that may exist gets an I/O error and is
+/// never reported as absent.
 pub(super) fn absence(lookup: &Lookup) -> Code {
     match lookup {
         Lookup::NoEntry => Code::NoEntry,
@@ -160,13 +163,13 @@ pub(super) fn absence(lookup: &Lookup) -> Code {
     }
 }
 
-/// Reads disks; for a blocking thread.
+/// A view that also reads from disk, and must therefore run on a blocking thread.
 struct DiskView<'a> {
     shared: &'a Shared,
-    /// The next entry is requested too.
+    /// Whether the entry after the current one has also been requested.
     next_requested: bool,
-    /// The span read last, which often holds the next entry too, and the entry before which no later log has newer
-    /// copies.
+    /// The most recently read span, which often contains the next entry too, and the entry id up to which the
+    /// span is known to hold the newest copies.
     span: Option<(Arc<Span>, EntryId)>,
 }
 
@@ -177,7 +180,7 @@ impl DiskView<'_> {
         let span = self.shared.engine.read(place, self.next_requested);
         metrics.storage.read_log.ended(metrics.now() - begun, &span);
         let span = span.map_err(|error| {
-            tracing::error!(%ledger, entry = %place.entry(), %error, "cannot read an entry");
+            tracing::error!(%ledger, entry = %place.entry(), %error, "could not read an entry from its entry log; returning an I/O error to the client");
             Miss::Code(Code::Io)
         })?;
         let body = body_in(&span, ledger, place.entry()).ok_or(Miss::Code(Code::Io));
@@ -188,7 +191,7 @@ impl DiskView<'_> {
 
 fn body_in(span: &Span, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
     let body = span.body(ledger, entry)?;
-    assert!(is_entry(&body, ledger, entry), "the entry read is the one asked for");
+    assert!(is_entry(&body, ledger, entry), "a read must return the entry that was requested");
     Some(body)
 }
 
@@ -217,30 +220,31 @@ impl View for DiskView<'_> {
     }
 }
 
-/// Answers the first of `reads` until the answers have `bytes_max` bytes of entries. Blocks.
-pub(super) fn answer_from_disk(
+/// Executes reads from the front of `reads` until the responses hold `bytes_max` bytes of entries or the
+/// connection closes. Blocks on disk I/O.
+pub(super) fn read_from_disk(
     shared: &Shared,
-    reads: &mut VecDeque<Waiting>,
+    reads: &mut VecDeque<QueuedRead>,
     bytes_max: usize,
     is_closed: impl Fn() -> bool,
-) -> Vec<Answer> {
+) -> Vec<Reply> {
     let mut view = DiskView { shared, next_requested: false, span: None };
     let metrics = shared.engine.metrics();
-    let (mut answers, mut bytes) = (Vec::new(), 0);
+    let (mut replies, mut bytes) = (Vec::new(), 0);
     while bytes < bytes_max && !is_closed() {
-        let Some(Waiting { read, kind, since }) = reads.pop_front() else { break };
+        let Some(QueuedRead { read, kind, since }) = reads.pop_front() else { break };
         view.next_requested = next_requested(&read, reads.front().map(|waiting| &waiting.read));
-        if let Ok(answer) = read.answer(&mut view) {
-            metrics.server.ended(kind, answer.is_ok(), metrics.now() - since);
-            bytes += answer.body_bytes();
-            answers.push(answer);
+        if let Ok(reply) = read.reply(&mut view) {
+            metrics.server.ended(kind, reply.is_ok(), metrics.now() - since);
+            bytes += reply.body_bytes();
+            replies.push(reply);
         }
     }
     metrics.server.read_bytes.add(bytes as u64);
-    answers
+    replies
 }
 
-/// Whether `read`, or `read` and the `next` one, are for several entries in a row.
+/// Returns whether `read` alone, or `read` together with `next`, requests several consecutive entries.
 fn next_requested(read: &ReadOp, next: Option<&ReadOp>) -> bool {
     match (read, next) {
         (
@@ -253,43 +257,45 @@ fn next_requested(read: &ReadOp, next: Option<&ReadOp>) -> bool {
 }
 
 impl ReadOp {
-    /// The answer when nothing may be read.
-    pub(super) fn refuse(&self, code: Code) -> Option<Answer> {
-        self.answer(&mut Refusal(code)).ok()
+    /// Builds the error response with status `code` for a rejected read.
+    pub(super) fn reject(&self, code: Code) -> Option<Reply> {
+        self.reply(&mut FailingView(code)).ok()
     }
 
-    /// Notes when the LAC moved while the read waited. Clients measure by it how long news take to arrive (upstream:
-    /// `LongPollReadEntryProcessorV3`).
+    /// Records the time at which the LAC advanced during a long poll. Clients use this time to measure the
+    /// notification delay (see BookKeeper's `LongPollReadEntryProcessorV3`).
     pub(super) fn lac_moved(&mut self, unix_ms: u64) {
         if let ReadOp::V3Next { lac_moved_ms, .. } = self {
             *lac_moved_ms = Some(unix_ms);
         }
     }
 
-    /// The answer from what `view` can see; `Err` when it takes a view that reads disks.
-    pub(super) fn answer(&self, view: &mut dyn View) -> Result<Answer, NeedsDisk> {
+    /// Builds the response from the data in `view`. Returns `Err` if the read needs the disk and `view`
+    /// cannot read from disk.
+    pub(super) fn reply(&self, view: &mut dyn View) -> Result<Reply, NeedsDisk> {
         match self {
             ReadOp::V2One { ledger, entry } => {
                 let (code, body) = split(view.fetch(*ledger, *entry))?;
-                Ok(Answer::V2(v2::Response::Read { code, ledger_id: *ledger, entry_id: *entry, body }))
+                Ok(Reply::V2(v2::Response::Read { code, ledger_id: *ledger, entry_id: *entry, body }))
             }
             ReadOp::V2Batch { ledger, first, request_id, count_max, bytes_max } => {
                 let (code, bodies) =
                     batch(view, *ledger, *first, *count_max, (*bytes_max).min(BATCH_BYTES_MAX))?;
                 let (ledger_id, first_entry, request_id) = (*ledger, *first, *request_id);
-                Ok(Answer::V2(v2::Response::BatchRead { code, ledger_id, first_entry, request_id, bodies }))
+                Ok(Reply::V2(v2::Response::BatchRead { code, ledger_id, first_entry, request_id, bodies }))
             }
             ReadOp::V3One { header, ledger, entry, with_lac } => {
                 let (code, body) = split(view.fetch(*ledger, *entry))?;
                 let lac = with_lac.then(|| view.last_add_confirmed(*ledger)).filter(|_| code == Code::Ok);
-                let lac = lac.map(ToldLac::from);
+                let lac = lac.map(ReportedLac::from);
                 Ok(response::read(header, code, *ledger, EntryId::option_to_wire(*entry), body, lac))
             }
             ReadOp::V3Next { header, ledger, after, lac_moved_ms } => {
                 let lac = view.last_add_confirmed(*ledger);
                 let next = after.map_or(EntryId::ZERO, EntryId::next);
                 if lac < Some(next) {
-                    // Tells an unknown ledger from one that has nothing new.
+                    // Fetch the last entry to distinguish an unknown ledger from a ledger without new
+                    // entries.
                     let (code, _) = split(view.fetch(*ledger, None))?;
                     let code = if code == Code::NoEntry { Code::Ok } else { code };
                     return Ok(response::read(
@@ -302,10 +308,11 @@ impl ReadOp {
                     ));
                 }
                 let (code, body) = split(view.fetch(*ledger, Some(next)))?;
-                // With striping the next entry may lie on other bookies only.
+                // With striping, the next entry may be stored only on other bookies, so its absence is not an
+                // error.
                 let code = if code == Code::NoEntry { Code::Ok } else { code };
                 let entry = if body.is_some() { next.to_wire() } else { EntryId::NONE_ON_WIRE };
-                let lac = ToldLac { lac, moved_ms: *lac_moved_ms };
+                let lac = ReportedLac { lac, moved_ms: *lac_moved_ms };
                 Ok(response::read(header, code, *ledger, entry, body, Some(lac)))
             }
             ReadOp::V3ReadLac { header, ledger } => {
@@ -318,7 +325,7 @@ impl ReadOp {
     }
 }
 
-/// The read must go to the read queue.
+/// The error returned when a read needs the disk and must go to the connection's read queue.
 pub(super) struct NeedsDisk;
 
 fn split(fetched: Result<Bytes, Miss>) -> Result<(Code, Option<Bytes>), NeedsDisk> {
@@ -329,7 +336,8 @@ fn split(fetched: Result<Bytes, Miss>) -> Result<(Code, Option<Bytes>), NeedsDis
     }
 }
 
-/// Consecutive entries from `first` up to the first missing one or a limit; the first is sent whatever its size.
+/// Fetches consecutive entries starting at `first`, until an entry is missing or a limit is reached. The
+/// first entry is returned regardless of its size.
 fn batch(
     view: &mut dyn View,
     ledger: LedgerId,
@@ -356,10 +364,10 @@ fn batch(
     Ok((Code::Ok, bodies))
 }
 
-/// Answers every question with the reason why the read is refused.
-struct Refusal(Code);
+/// A view that fails every fetch with the same status code, used to build the response to a rejected read.
+struct FailingView(Code);
 
-impl View for Refusal {
+impl View for FailingView {
     fn fetch(&mut self, _: LedgerId, _: Option<EntryId>) -> Result<Bytes, Miss> {
         Err(Miss::Code(self.0))
     }
