@@ -218,7 +218,12 @@ impl Bookie {
         control.advance_phase(Phase::Serving);
         let background = start_background(&config, &engine, metadata, &env.clock, &identity, control.gc());
         let disks = tokio::spawn(watch_disks(engine.clone(), env.clock.clone(), config.space_interval));
-        tracing::info!(bookie = %identity.bookie, address = %local_addr, instance = %identity.instance, "bookie is serving requests");
+        tracing::info!(
+            bookie = %identity.bookie,
+            address = %local_addr,
+            instance = %identity.instance,
+            "bookie is serving requests"
+        );
         let components = Some(Components { server, registration, background, disks, ports, _locks: locks });
         Ok(Bookie { id: identity.bookie, local_addr, http_addr, grpc_addr, engine, control, components })
     }

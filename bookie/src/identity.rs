@@ -81,7 +81,7 @@ pub enum IdentityError {
     Damaged { dir: PathBuf },
     #[error("data directory {} belongs to bookie {found}, not to {expected}", dir.display())]
     WrongBookie { dir: PathBuf, found: BookieId, expected: BookieId },
-    #[error("data directories {} and {} belong to different bookie instances", first.display(), other.display())]
+    #[error("data directories {} and {} belong to different instances", first.display(), other.display())]
     Mixed { first: PathBuf, other: PathBuf },
     #[error("data directory {} is empty although other directories of this bookie are not: restore its data \
          or, if its disk is lost, remove the directory to start without it", dir.display())]

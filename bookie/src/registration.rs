@@ -76,17 +76,28 @@ impl Announcement {
                     }
                     // The write may or may not have been applied. Registering under a new lease overwrites it
                     // in either case.
-                    Err(error) => tracing::warn!(bookie = %self.bookie, %error, "could not update the bookie's registration with its new mode; registering under a \
-                         new lease"),
+                    Err(error) => tracing::warn!(
+                        bookie = %self.bookie,
+                        %error,
+                        "could not update the bookie's registration with its new mode; registering under a \
+                         new lease"
+                    ),
                 },
                 () = lease.lost() => {}
             }
-            tracing::warn!(bookie = %self.bookie, "the bookie's registration is lost or out of date; registering again");
+            tracing::warn!(
+                bookie = %self.bookie,
+                "the bookie's registration is lost or out of date; registering again"
+            );
             lease = loop {
                 match self.register().await {
                     Ok(lease) => break lease,
                     Err(error) => {
-                        tracing::warn!(bookie = %self.bookie, %error, "could not register the bookie in the metadata store; retrying")
+                        tracing::warn!(
+                            bookie = %self.bookie,
+                            %error,
+                            "could not register the bookie in the metadata store; retrying"
+                        )
                     }
                 }
                 tokio::select! {

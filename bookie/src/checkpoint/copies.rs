@@ -68,8 +68,12 @@ impl Copies {
             match sync() {
                 Ok(()) => durable = true,
                 Err(error) if several && (durable || at > 0 || copies.0[0].path != dir) => {
-                    tracing::error!(dir = %dir.display(), %error, "could not sync a copy of the checkpoint; relying on the copies in the other data \
-                         directories");
+                    tracing::error!(
+                        dir = %dir.display(),
+                        %error,
+                        "could not sync a copy of the checkpoint; relying on the copies in the other data \
+                         directories"
+                    );
                     copies.of(dir).file = None;
                 }
                 Err(error) => return Err(error.into()),

@@ -93,8 +93,12 @@ fn newest_with<'a>(
         match read(storage, dir) {
             Ok(Some(copy)) => {
                 if let Some(offset) = copy.unread {
-                    tracing::warn!(dir = %dir.display(), offset, "a copy of the checkpoint ends with an incomplete change, which is normal after a \
-                         crash; ignoring that change");
+                    tracing::warn!(
+                        dir = %dir.display(),
+                        offset,
+                        "a copy of the checkpoint ends with an incomplete change, which is normal after a \
+                         crash; ignoring that change"
+                    );
                 }
                 visit(dir, &copy);
                 if newest.as_ref().is_none_or(|other| rank(other) < rank(&copy.checkpoint)) {
@@ -104,8 +108,12 @@ fn newest_with<'a>(
             Ok(None) => {}
             Err(error @ ReadError::Format(FormatError::Newer { .. })) => return Err(error),
             Err(error) => {
-                tracing::error!(dir = %dir.display(), %error, "could not read a copy of the checkpoint; using the copy in another data directory if \
-                     there is one");
+                tracing::error!(
+                    dir = %dir.display(),
+                    %error,
+                    "could not read a copy of the checkpoint; using the copy in another data directory if \
+                     there is one"
+                );
                 failed.get_or_insert(error);
             }
         }

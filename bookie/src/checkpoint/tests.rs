@@ -256,7 +256,7 @@ fn a_file_that_others_have_changed_is_not_appended_to() {
 /// Measures the sizes quoted in the module documentation. Run it with `cargo test -p magnetar-bookie --lib
 /// checkpoint::tests::bytes -- --nocapture`.
 #[test]
-fn bytes_of_a_flush_are_those_of_what_it_changed() {
+fn bytes_written_by_a_flush_depend_only_on_its_changes() {
     let row = |ledger| LedgerRow {
         master_key: Some([6; 20]),
         last_add_confirmed: Some(EntryId(ledger)),

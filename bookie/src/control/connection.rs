@@ -72,7 +72,10 @@ impl Acceptor {
             match accepted {
                 Ok((stream, permit)) => self.open(stream, permit),
                 Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection on a control port; retrying after a short delay");
+                    tracing::warn!(
+                        %error,
+                        "could not accept a connection on a control port; retrying after a short delay"
+                    );
                     self.clock.sleep(ACCEPT_BACKOFF).await;
                 }
             }

@@ -105,8 +105,12 @@ impl Checkpointer {
                 }
                 (Err(UpdateError { error, .. }), Some(dir)) if dirs.counts().1 > 1 => {
                     retry_with_change = false;
-                    tracing::error!(dir = %path.display(), %error, "could not write the checkpoint to a ledger directory; continuing without that \
-                         directory");
+                    tracing::error!(
+                        dir = %path.display(),
+                        %error,
+                        "could not write the checkpoint to a ledger directory; continuing without that \
+                         directory"
+                    );
                     dirs.mark_lost(dir);
                 }
                 (Err(UpdateError { error, .. }), _) => return Err(FatalError::checkpoint(error)),

@@ -77,9 +77,9 @@ impl History {
     /// Applies one batch of random requests.
     fn turn(&mut self, engine: &Engine<Vec<Fact>>) {
         let adds = self.below(6);
-        let room = loop {
-            match engine.room.clone().try_acquire_many_owned(500 * adds as u32 + 1) {
-                Ok(room) => break room,
+        let permit = loop {
+            match engine.cache_permits.clone().try_acquire_many_owned(500 * adds as u32 + 1) {
+                Ok(permit) => break permit,
                 Err(_) => {
                     engine.flush.request();
                     std::thread::yield_now();
@@ -109,7 +109,7 @@ impl History {
             turn.fence(LedgerId(ledger), &KEY).unwrap();
             facts.push(Fact::Fenced(ledger));
         }
-        turn.finish(Some(room), Some(facts));
+        turn.finish(Some(permit), Some(facts));
     }
 
     fn check(&self, engine: &Engine<Vec<Fact>>) {

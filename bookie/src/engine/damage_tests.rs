@@ -91,10 +91,10 @@ impl Store {
             }
             let (ledger, entry) = (n % 3 + 1, n / 3);
             let bytes = Bytes::from([&body(ledger, entry)[..], &vec![n as u8; payload]].concat());
-            let room = engine.room.clone().try_acquire_many_owned(1000).ok();
+            let permit = engine.cache_permits.clone().try_acquire_many_owned(1000).ok();
             let mut turn = engine.turn();
             turn.add(Add { body: bytes.clone(), ..add(ledger, entry) }).unwrap();
-            turn.finish(room, Some(n));
+            turn.finish(permit, Some(n));
             done.recv().unwrap();
             entries.insert((ledger, entry), bytes);
         }

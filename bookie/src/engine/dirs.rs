@@ -112,8 +112,12 @@ impl Dirs {
                 Ok(written) => return Ok(Some(written)),
                 Err(error) if cause(&error).is_some_and(is_full) => self.set_full(dir),
                 Err(error) => {
-                    tracing::error!(dir = %self.path(dir).display(), %error, "could not write an entry log to a ledger directory; using another directory if \
-                         there is one");
+                    tracing::error!(
+                        dir = %self.path(dir).display(),
+                        %error,
+                        "could not write an entry log to a ledger directory; using another directory if \
+                         there is one"
+                    );
                     // The last usable directory is never marked as lost, because nothing could be written
                     // without it.
                     if self.counts().1 > 1 {
@@ -134,8 +138,12 @@ fn unusable(storage: &dyn Storage, path: &Path) -> bool {
     match storage.list(path) {
         Ok(_) => false,
         Err(error) => {
-            tracing::error!(dir = %path.display(), %error, "could not list a ledger directory; starting without it, so its entries must be read from \
-                 other bookies");
+            tracing::error!(
+                dir = %path.display(),
+                %error,
+                "could not list a ledger directory; starting without it, so its entries must be read from \
+                 other bookies"
+            );
             true
         }
     }

@@ -76,7 +76,11 @@ impl Disk {
         for name in [format::temporary_name(log), format::file_name(log)] {
             match self.storage.remove(&self.ledger_dirs[dir].join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(log, %error, "could not remove an unfinished entry log; it is removed at the next start");
+                    tracing::warn!(
+                        log,
+                        %error,
+                        "could not remove an unfinished entry log; it is removed at the next start"
+                    );
                 }
                 _ => {}
             }

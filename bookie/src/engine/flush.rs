@@ -279,7 +279,7 @@ impl<T: Send + 'static> Engine<T> {
 
     /// Sleeps until the next piece of the entry log should be written, and returns the size of that piece.
     pub(super) fn keep_pace(&self, pace: &FlushPace, written: u64) -> usize {
-        if self.room.available_permits() == 0 {
+        if self.cache_permits.available_permits() == 0 {
             // The write cache is full and adds are waiting for this flush, so write at full speed.
             return entry_log::CHUNK_BYTES;
         }

@@ -26,7 +26,7 @@ pub(super) struct Loader<'a> {
     disk: &'a Disk,
     dirs: &'a Dirs,
     limits: Limits,
-    room: Arc<Semaphore>,
+    cache_permits: Arc<Semaphore>,
     pub(super) state: State,
     pub(super) covered: JournalCoverage,
     pub(super) checkpointer: Checkpointer,
@@ -35,10 +35,10 @@ pub(super) struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    pub(super) fn new(disk: &'a Disk, dirs: &'a Dirs, limits: Limits, room: Arc<Semaphore>) -> Self {
+    pub(super) fn new(disk: &'a Disk, dirs: &'a Dirs, limits: Limits, cache_permits: Arc<Semaphore>) -> Self {
         let (state, covered) = (State::empty(), JournalCoverage::default());
         let checkpointer = Checkpointer::new(None, Copies::unknown(disk.dirs()));
-        Loader { disk, dirs, limits, room, state, covered, checkpointer, pending: None }
+        Loader { disk, dirs, limits, cache_permits, state, covered, checkpointer, pending: None }
     }
 
     /// Loads the checkpoint and opens the entry logs that it lists. Returns the position from which the
@@ -120,8 +120,12 @@ impl<'a> Loader<'a> {
                 | entry_log::OpenError::Foreign
                 | entry_log::OpenError::Io(_)),
             ) => {
-                tracing::error!(log = row.log, %reason, "could not read an entry log; reads of entries that are not found elsewhere return an \
-                     error instead of 'no such entry'");
+                tracing::error!(
+                    log = row.log,
+                    %reason,
+                    "could not read an entry log; reads of entries that are not found elsewhere return an \
+                     error instead of 'no such entry'"
+                );
                 self.state.damaged_logs.push(row);
                 return Ok(());
             }
@@ -141,7 +145,12 @@ impl<'a> Loader<'a> {
                 | entry_log::OpenError::Foreign),
             ) => {
                 let (open, runs, complete) = self.disk.rebuild_log(row)?;
-                tracing::error!(log = row.log, %reason, complete, "the index of an entry log is damaged; rebuilt the index from the log's entries");
+                tracing::error!(
+                    log = row.log,
+                    %reason,
+                    complete,
+                    "the index of an entry log is damaged; rebuilt the index from the log's entries"
+                );
                 if !complete {
                     self.state.incomplete_logs.push(row.log);
                 }
@@ -192,8 +201,8 @@ impl<'a> Loader<'a> {
         {
             self.flush(covered)?;
         }
-        match self.room.clone().try_acquire_many_owned(permits) {
-            Ok(room) => self.state.cache.active.hold(room),
+        match self.cache_permits.clone().try_acquire_many_owned(permits) {
+            Ok(permit) => self.state.cache.active.hold(permit),
             Err(_) if self.pending.is_some() => {}
             // The write cache was larger when the entry was written. The entry is cached anyway.
             Err(_) => {

@@ -75,7 +75,12 @@ impl PendingSlots {
             match log.offset(slot.slot) {
                 Ok(offset) => offsets.insert(slot, offset),
                 Err(error) => {
-                    tracing::warn!(log = log.id, %error, "could not read an offset slot of an entry log; the log's live size is estimated instead")
+                    tracing::warn!(
+                        log = log.id,
+                        %error,
+                        "could not read an offset slot of an entry log; the log's live size is estimated \
+                         instead"
+                    )
                 }
             }
         }

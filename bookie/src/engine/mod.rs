@@ -118,7 +118,7 @@ pub(crate) struct Engine<T> {
     limits: Limits,
     state: Mutex<State>,
     journal: Journal<T>,
-    room: Arc<Semaphore>,
+    cache_permits: Arc<Semaphore>,
     reads: Arc<ReadCache>,
     flush: FlushSignal,
     failed: watch::Sender<Option<FatalError>>,
@@ -135,25 +135,25 @@ impl<T: Send + 'static> Engine<T> {
     /// Waits for `bytes` of write cache capacity (see [`ENTRY_OVERHEAD_BYTES`]), which applies backpressure
     /// to clients when the cache is full. `bytes` must not exceed half of the cache. Returns `None` if the
     /// disks are full and no flush can free capacity; the caller must then reject the adds. Cancel-safe.
-    pub(crate) async fn room(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn reserve_cache(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let permits = u32::try_from(bytes).expect("the frame limit keeps the size of a batch within a u32");
-        if let Ok(room) = self.room.clone().try_acquire_many_owned(permits) {
-            return Some(room);
+        if let Ok(permit) = self.cache_permits.clone().try_acquire_many_owned(permits) {
+            return Some(permit);
         }
         // The cache can fill up before a flush is triggered automatically, so request a flush here.
         self.flush.request();
         let begun = self.metrics.now();
         let mut mode = self.mode();
-        let room = tokio::select! {
+        let permit = tokio::select! {
             biased;
-            room = self.room.clone().acquire_many_owned(permits) => {
-                Some(room.expect("the write cache semaphore is never closed"))
+            permit = self.cache_permits.clone().acquire_many_owned(permits) => {
+                Some(permit.expect("the write cache semaphore is never closed"))
             }
             _ = mode.wait_for(|mode| mode.is_exhausted()) => None,
         };
         self.metrics.storage.throttled_requests.add(1);
         self.metrics.storage.throttled.succeeded(self.metrics.now() - begun, 1);
-        room
+        permit
     }
 
     /// Writes and syncs at most one batch of accepted records and completes their tokens. Returns false if

@@ -113,7 +113,11 @@ impl<T: Send + 'static> Engine<T> {
             return;
         }
         if mode.is_read_only() {
-            tracing::warn!(%mode, exhausted = mode.exhausted, "the bookie is read-only and rejects ordinary adds");
+            tracing::warn!(
+                %mode,
+                exhausted = mode.exhausted,
+                "the bookie is read-only and rejects ordinary adds"
+            );
         } else {
             tracing::info!("the bookie is writable again");
         }

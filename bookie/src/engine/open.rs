@@ -52,11 +52,11 @@ impl<T: Send + 'static> Engine<T> {
         complete: Complete<T>,
         stepped: bool,
     ) -> Result<Arc<Engine<T>>, OpenError> {
-        let room = Arc::new(Semaphore::new(limits.write_cache_bytes));
+        let cache_permits = Arc::new(Semaphore::new(limits.write_cache_bytes));
         // Record the identity of each directory before any file is written to it.
         let presence = DirMonitor::open(&disk);
         let dirs = Dirs::open(&*disk.storage, &disk.ledger_dirs);
-        let mut loader = Loader::new(&disk, &dirs, limits, room.clone());
+        let mut loader = Loader::new(&disk, &dirs, limits, cache_permits.clone());
         let from = loader.load_checkpoint()?;
         let replayed = journal::replay(
             &disk.storage,
@@ -66,8 +66,11 @@ impl<T: Send + 'static> Engine<T> {
             &mut |sequence, record| loader.apply(sequence, record),
         )?;
         for damage in &replayed.damage {
-            tracing::error!(%damage, "the journal is damaged; starting read-only, and reads of missing entries return an error \
-                 instead of 'no such entry'");
+            tracing::error!(
+                %damage,
+                "the journal is damaged; starting read-only, and reads of missing entries return an error \
+                 instead of 'no such entry'"
+            );
         }
         loader.state.incomplete |= !replayed.damage.is_empty();
         loader.handle_unlisted_logs()?;
@@ -97,7 +100,7 @@ impl<T: Send + 'static> Engine<T> {
             limits,
             state: Mutex::new(state),
             journal,
-            room,
+            cache_permits,
             reads: Arc::new(ReadCache::new(limits.read_cache_bytes)),
             flush: FlushSignal::new(FlushProgress::new(covered, checkpointer, pending)),
             failed,

@@ -48,10 +48,10 @@ fn open(ledger_dirs: usize) -> Running {
 impl Running {
     /// Adds an entry and returns whether it is acknowledged.
     fn stores(&self, entry: u64) -> bool {
-        let room = self.engine.room.clone().try_acquire_many_owned(1000).ok();
+        let permit = self.engine.cache_permits.clone().try_acquire_many_owned(1000).ok();
         let mut turn = self.engine.turn();
         let taken = turn.add(add(1, entry)).is_ok();
-        turn.finish(room, Some(entry));
+        turn.finish(permit, Some(entry));
         taken && self.done.recv().is_ok()
     }
 

@@ -90,7 +90,10 @@ impl<T: Send + 'static> Engine<T> {
             && disk_space.free >= 2 * ahead
             && let Err(error) = self.journal.files.reserve()
         {
-            tracing::warn!(%error, "could not reserve disk space for the journal; retrying at the next free-space check");
+            tracing::warn!(
+                %error,
+                "could not reserve disk space for the journal; retrying at the next free-space check"
+            );
         }
     }
 
@@ -101,8 +104,12 @@ impl<T: Send + 'static> Engine<T> {
                 Some(DiskSpace { free, reserve })
             }
             Err(error) => {
-                tracing::warn!(dir = %path.display(), %error, "could not read the free space of a data directory; keeping its previous state until \
-                     the next check");
+                tracing::warn!(
+                    dir = %path.display(),
+                    %error,
+                    "could not read the free space of a data directory; keeping its previous state until \
+                     the next check"
+                );
                 None
             }
         }

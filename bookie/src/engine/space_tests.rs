@@ -52,10 +52,10 @@ fn open(storage: &MemoryStorage, ledger_dirs: &[&str]) -> Running {
 
 impl Running {
     fn try_add(&self, add: Add) -> Result<(), WriteRejected> {
-        let room = self.engine.room.clone().try_acquire_many_owned(1000).ok();
+        let permit = self.engine.cache_permits.clone().try_acquire_many_owned(1000).ok();
         let mut turn = self.engine.turn();
         let result = turn.add(add);
-        turn.finish(room, Some(7));
+        turn.finish(permit, Some(7));
         self.done.recv().unwrap();
         result
     }
@@ -256,11 +256,11 @@ fn a_flush_that_finds_the_disks_full_loses_nothing_and_goes_on_when_there_is_spa
 async fn an_add_waiting_for_the_write_cache_is_rejected_when_the_disks_are_full() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
-    let all = running.engine.room(1 << 20).await;
+    let all = running.engine.reserve_cache(1 << 20).await;
     assert!(all.is_some());
     running.add_without_permit();
     storage.set_free(0);
-    assert!(running.engine.room(1000).await.is_none());
+    assert!(running.engine.reserve_cache(1000).await.is_none());
 }
 
 impl Running {

@@ -44,7 +44,7 @@ fn open(storage: &MemoryStorage) -> Result<Running, OpenError> {
 /// Applies one batch of requests. Returns its entries and fences once they are acknowledged, or `None` if
 /// they never will be.
 fn turn((engine, done): &Running, ledger: u64, entry: u64) -> Option<Vec<Fact>> {
-    let room = engine.room.clone().try_acquire_many_owned(1000).ok();
+    let permit = engine.cache_permits.clone().try_acquire_many_owned(1000).ok();
     let mut turn = engine.turn();
     let mut facts = Vec::new();
     if turn.add(add(ledger, entry)).is_ok() {
@@ -54,7 +54,7 @@ fn turn((engine, done): &Running, ledger: u64, entry: u64) -> Option<Vec<Fact>> 
         turn.fence(LedgerId(ledger), &KEY).unwrap();
         facts.push(Fact::Fenced(ledger));
     }
-    turn.finish(room, Some(facts));
+    turn.finish(permit, Some(facts));
     // The journal thread drops the sender when it exits, so this call does not block forever.
     done.recv().ok()
 }

@@ -58,10 +58,10 @@ fn open_by(open: Open, storage: &Arc<dyn Storage>, limits: Limits) -> Result<Run
 impl Running {
     /// Runs `act` in one engine turn and waits until its records are durable.
     fn turn<R>(&self, act: impl FnOnce(&mut Turn<'_, u64>) -> R) -> R {
-        let room = self.engine.room.clone().try_acquire_many_owned(1000).ok();
+        let permit = self.engine.cache_permits.clone().try_acquire_many_owned(1000).ok();
         let mut turn = self.engine.turn();
         let result = act(&mut turn);
-        turn.finish(room, Some(7));
+        turn.finish(permit, Some(7));
         self.done.recv().unwrap();
         result
     }
@@ -191,10 +191,10 @@ fn journalled(entries: u64) -> Arc<dyn Storage> {
     // The high journal limit prevents a flush that could still be running when the engine is reopened.
     let running = open_with(&storage, Limits { journal_bytes: 64 << 20, ..limits() }).unwrap();
     for entry in 0..entries {
-        let room = running.engine.room.clone().try_acquire_many_owned(1).ok();
+        let permit = running.engine.cache_permits.clone().try_acquire_many_owned(1).ok();
         let mut turn = running.engine.turn();
         turn.add(Add { body: big(entry), ..add(1, entry) }).unwrap();
-        turn.finish(room, Some(1));
+        turn.finish(permit, Some(1));
         running.done.recv().unwrap();
     }
     running.engine.abandon();
@@ -462,7 +462,7 @@ fn flush_requests_of_already_taken_adds_do_not_disable_pacing() {
     let engine = open_by(Engine::open_stepped, &memory(&[JOURNAL, LEDGERS]), limits()).unwrap().engine;
     let mut turn = engine.turn();
     turn.add(add(1, 0)).unwrap();
-    turn.finish(engine.room.clone().try_acquire_many_owned(1 << 19).ok(), None);
+    turn.finish(engine.cache_permits.clone().try_acquire_many_owned(1 << 19).ok(), None);
     let may_pause = || engine.flush.linger(std::time::Duration::ZERO);
     assert!(engine.step_journal() && !may_pause(), "half of the cache is full");
     assert!(engine.flush_now().unwrap() && may_pause());
@@ -474,6 +474,6 @@ fn a_flush_runs_at_full_speed_while_adds_wait_for_the_cache() {
     let pace =
         flush_pace::FlushPace { begun: engine.metrics.now(), bytes: 1 << 19, generation_bytes: 1 << 19 };
     assert!(engine.keep_pace(&pace, 0) < entry_log::CHUNK_BYTES);
-    let _all = engine.room.try_acquire_many(1 << 20).unwrap();
+    let _all = engine.cache_permits.try_acquire_many(1 << 20).unwrap();
     assert_eq!(engine.keep_pace(&pace, 0), entry_log::CHUNK_BYTES);
 }

@@ -197,14 +197,14 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
     }
 
     /// Ends the turn and queues its records for the journal. `token` is completed once these records and all
-    /// earlier ones are durable, even if the turn produced no records. `room` is the write cache capacity
+    /// earlier ones are durable, even if the turn produced no records. `permit` is the write cache capacity
     /// reserved for the accepted entries.
-    pub(crate) fn finish(mut self, room: Option<OwnedSemaphorePermit>, token: Option<T>) {
+    pub(crate) fn finish(mut self, permit: Option<OwnedSemaphorePermit>, token: Option<T>) {
         let records = std::mem::take(&mut self.records);
         let has_entries = records.iter().any(|record| matches!(record, Record::Entry(_)));
         let bytes: usize = records.iter().map(Record::encoded_len).sum();
-        if let Some(room) = room.filter(|_| has_entries) {
-            self.state.cache.active.hold(room);
+        if let Some(permit) = permit.filter(|_| has_entries) {
+            self.state.cache.active.hold(permit);
         }
         self.state.journal_bytes += bytes as u64 + self.engine.journal.queue.take_padding_bytes();
         if bytes > 0 {

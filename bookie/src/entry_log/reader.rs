@@ -121,8 +121,13 @@ impl Log {
             );
         }
         for (range, error) in &salvaged.failed {
-            tracing::error!(log = id, ?range, %error, "the disk returned an error for a byte range of an entry log; skipping it while rebuilding \
-                 the index");
+            tracing::error!(
+                log = id,
+                ?range,
+                %error,
+                "the disk returned an error for a byte range of an entry log; skipping it while rebuilding \
+                 the index"
+            );
         }
         let file = storage.open_for_long(path)?;
         let (bytes, entries) = (file.len()?, salvaged.slots.len() as u64 - 1);

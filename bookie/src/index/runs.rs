@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_takes_over_what_still_lies_in_the_old_logs() {
+    fn compaction_moves_only_parts_that_are_still_in_the_old_logs() {
         let (mut runs, mut usage) = runs(&[(1, 0, 10), (2, 10, 5), (3, 15, 5), (5, 4, 2)]);
         let copy = Part::of(4, 0, 20, 100, 200);
         runs.move_to(&copy, &[1, 3], &mut usage);

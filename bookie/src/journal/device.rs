@@ -151,6 +151,9 @@ fn try_direct(file: &dyn File) -> io::Result<Device> {
         }
         Err(error) => return Err(error),
     };
-    tracing::warn!(reason = %unsupported, "direct I/O does not work in the journal directory; using buffered writes");
+    tracing::warn!(
+        reason = %unsupported,
+        "direct I/O does not work in the journal directory; using buffered writes"
+    );
     Ok(Device::Buffered)
 }

@@ -151,7 +151,7 @@ impl Files {
     /// disk I/O.
     pub(super) fn prepare(
         &self,
-        wanted: PreallocationRequest,
+        request: PreallocationRequest,
         is_urgent: &dyn Fn() -> bool,
     ) -> io::Result<Option<Arc<dyn File>>> {
         let recycled = self.lock().free.pop();
@@ -167,8 +167,8 @@ impl Files {
             }
         };
         let ready = opened.and_then(|file| {
-            self.write_ahead(&*file, wanted.filled, is_urgent)?;
-            self.put_header(&*file, &SegmentHeader::encode_mark(wanted.instance, wanted.segment))?;
+            self.write_ahead(&*file, request.filled, is_urgent)?;
+            self.put_header(&*file, &SegmentHeader::encode_mark(request.instance, request.segment))?;
             Ok(file)
         });
         let file = match ready {
@@ -180,7 +180,7 @@ impl Files {
             }
             ready => ready?,
         };
-        self.storage.rename(&from, &self.dir.join(file_name(wanted.segment)))?;
+        self.storage.rename(&from, &self.dir.join(file_name(request.segment)))?;
         self.storage.sync_dir(&self.dir)?;
         Ok(Some(file))
     }
@@ -265,8 +265,11 @@ impl Files {
             state.free.remove(0)
         };
         if let Err(error) = self.storage.remove(&spare) {
-            tracing::warn!(%error, "could not remove a spare journal file; its space stays in use, and the next start \
-                 recycles it");
+            tracing::warn!(
+                %error,
+                "could not remove a spare journal file; its space stays in use, and the next start \
+                 recycles it"
+            );
         }
         true
     }

@@ -97,8 +97,11 @@ impl<T: Send + 'static> Journal<T> {
     ) -> io::Result<Self> {
         let device = match device::open(&*storage, dir, options.device) {
             Err(error) if is_full(&error) => {
-                tracing::warn!(%error, "could not test direct I/O because the journal disk is full; using buffered writes \
-                     until the next start");
+                tracing::warn!(
+                    %error,
+                    "could not test direct I/O because the journal disk is full; using buffered writes \
+                     until the next start"
+                );
                 let device = JournalDevice::Buffered;
                 device::open(&*storage, dir, DeviceOptions { device, ..options.device })?
             }

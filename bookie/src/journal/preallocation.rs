@@ -39,7 +39,7 @@ pub(super) struct PreallocationRequest {
 enum State {
     #[default]
     Idle,
-    PreallocationRequest(PreallocationRequest),
+    Requested(PreallocationRequest),
     Working {
         /// Whether the journal thread is waiting for the file, so that the zero fill must stop.
         hurry: bool,
@@ -82,14 +82,14 @@ impl Preallocation {
 
     /// Requests the file for the next segment. Call this at most once per segment. Without a background
     /// thread, prepares the file before returning.
-    pub(super) fn request(&self, wanted: PreallocationRequest) {
+    pub(super) fn request(&self, request: PreallocationRequest) {
         self.journal_bytes.store(0, Ordering::Relaxed);
         if self.has_thread {
-            *self.lock() = State::PreallocationRequest(wanted);
+            *self.lock() = State::Requested(request);
             self.changed.notify_all();
         } else {
             *self.lock() = State::Working { hurry: false };
-            self.make(wanted);
+            self.make(request);
         }
     }
 
@@ -115,12 +115,10 @@ impl Preallocation {
                     *hurry = true;
                     self.changed.notify_all();
                 }
-                State::Idle | State::PreallocationRequest(_) | State::Ready(_) => {
-                    match std::mem::take(&mut *state) {
-                        State::Ready(made) => return made,
-                        _ => return Ok(None),
-                    }
-                }
+                State::Idle | State::Requested(_) | State::Ready(_) => match std::mem::take(&mut *state) {
+                    State::Ready(made) => return made,
+                    _ => return Ok(None),
+                },
             }
             self.changed.wait(&mut state);
         }
@@ -132,10 +130,10 @@ impl Preallocation {
         loop {
             match *state {
                 State::Ended => return,
-                State::PreallocationRequest(wanted) => {
+                State::Requested(request) => {
                     *state = State::Working { hurry: false };
                     drop(state);
-                    self.make(wanted);
+                    self.make(request);
                     state = self.lock();
                 }
                 _ => self.changed.wait(&mut state),
@@ -144,7 +142,7 @@ impl Preallocation {
     }
 
     /// Prepares the requested file and publishes the result. The state must be [`State::Working`].
-    fn make(&self, wanted: PreallocationRequest) {
+    fn make(&self, request: PreallocationRequest) {
         let panicked = io::Error::other("the thread that prepares journal segments panicked");
         let mut working = Working { preallocation: self, made: Err(panicked) };
         let not_urgent = |state: &mut State| matches!(state, State::Working { hurry: false });
@@ -161,7 +159,7 @@ impl Preallocation {
             }
             !not_urgent(&mut state)
         };
-        working.made = self.files.prepare(wanted, &is_urgent);
+        working.made = self.files.prepare(request, &is_urgent);
     }
 
     /// Stops the preallocation thread.

@@ -111,10 +111,10 @@ fn a_segment_that_is_needed_while_it_is_being_made_is_written_no_further() {
     let dir = tempfile::tempdir().unwrap();
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);
     let journal = SteppedJournal::start(&storage, dir.path());
-    let (calls, wanted) =
+    let (calls, request) =
         (std::cell::Cell::new(0), PreallocationRequest { instance: instance(), segment: 2, filled: true });
     let is_urgent = || calls.replace(calls.get() + 1) == 1;
-    let file = journal.journal.files.prepare(wanted, &is_urgent).unwrap().unwrap();
+    let file = journal.journal.files.prepare(request, &is_urgent).unwrap().unwrap();
     let hole = file.first_hole(0).unwrap();
     assert!(0 < hole && hole < SEGMENT, "{hole}");
     assert_eq!(file.len().unwrap(), SEGMENT, "the whole segment is still allocated");

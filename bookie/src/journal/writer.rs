@@ -185,7 +185,10 @@ impl<T> Writer<T> {
                 }
             };
             if !std::mem::replace(&mut waited, true) {
-                tracing::error!(%error, "journal disk is full; writes wait until space is freed and then resume automatically");
+                tracing::error!(
+                    %error,
+                    "journal disk is full; writes wait until space is freed and then resume automatically"
+                );
                 self.queue.set_short_of_space(true);
             }
             if !self.queue.linger(SPACE_RETRY_INTERVAL) {

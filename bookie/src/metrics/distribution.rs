@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_follow_what_happened_lately_while_count_and_sum_go_on() {
+    fn quantiles_cover_recent_values_while_count_and_sum_accumulate() {
         let at = Duration::from_secs;
         let values = Distribution::default();
         assert_eq!(values.quantiles([0.5], at(0)), None);

@@ -126,34 +126,34 @@ impl Batch {
             return false;
         }
         let received = self.shared.engine.metrics().now();
-        let room = self.room().await;
-        self.take_turn(room, received);
+        let permit = self.reserve_cache().await;
+        self.take_turn(permit, received);
         true
     }
 
     /// Applies the batch like [`apply`](Self::apply), but rejects the adds instead of waiting if the write
     /// cache is full.
     pub(super) fn apply_at_once(&mut self) {
-        let room = self.room().now_or_never().flatten();
-        self.take_turn(room, self.shared.engine.metrics().now());
+        let permit = self.reserve_cache().now_or_never().flatten();
+        self.take_turn(permit, self.shared.engine.metrics().now());
     }
 
     /// Waits for write cache capacity for the batch's adds. Returns `None` if there are no adds or the disks
     /// are full.
-    async fn room(&self) -> Option<OwnedSemaphorePermit> {
+    async fn reserve_cache(&self) -> Option<OwnedSemaphorePermit> {
         match self.add_bytes {
             0 => None,
-            bytes => self.shared.engine.room(bytes).await,
+            bytes => self.shared.engine.reserve_cache(bytes).await,
         }
     }
 
-    fn take_turn(&mut self, room: Option<OwnedSemaphorePermit>, received: Duration) {
+    fn take_turn(&mut self, permit: Option<OwnedSemaphorePermit>, received: Duration) {
         let adds = std::mem::take(&mut self.add_bytes) > 0;
         let requests = std::mem::take(&mut self.requests);
         let metrics = self.shared.engine.metrics();
         let mut output = TurnOutput::new(&self.shared, &self.peer, Tally::new(received, metrics.now()));
         let mut turn = self.shared.engine.turn();
-        if adds && room.is_none() {
+        if adds && permit.is_none() {
             turn.reject_adds();
         }
         for request in requests {
@@ -175,7 +175,7 @@ impl Batch {
             self.peer.outbound.add_pending(pending_bytes);
             Durable { peer: self.peer.clone(), frames, reads: fenced_reads, pending_bytes, tally }
         });
-        turn.finish(room, token);
+        turn.finish(permit, token);
         if !long_polls.is_empty() {
             self.peer.long_polls.wait(&self.shared, &self.peer, long_polls);
         }

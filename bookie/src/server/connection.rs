@@ -35,7 +35,12 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
         Ok(()) => {}
         Err(reason @ ConnectionError::TlsRequired) => {
             if let Some(connections) = shared.plaintext_rejections.count(shared.clock.now()) {
-                tracing::warn!(peer = %peer.name, connections, %reason, "closed plaintext connections because this bookie requires TLS");
+                tracing::warn!(
+                    peer = %peer.name,
+                    connections,
+                    %reason,
+                    "closed plaintext connections because this bookie requires TLS"
+                );
             }
         }
         Err(reason) => {
@@ -114,7 +119,11 @@ async fn write(peer: Arc<Peer>, clock: SharedClock) {
         peer.outbound.written(writer);
         if let Err(error) = sent {
             if error.kind() == io::ErrorKind::TimedOut {
-                tracing::warn!(peer = %peer.name, reason = %error, "closing a client connection after a write timeout");
+                tracing::warn!(
+                    peer = %peer.name,
+                    reason = %error,
+                    "closing a client connection after a write timeout"
+                );
             }
             // Other errors are not logged here, because the reading side also sees the connection end and
             // reports it.

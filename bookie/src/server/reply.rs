@@ -180,7 +180,12 @@ impl DiskView<'_> {
         let span = self.shared.engine.read(place, self.next_requested);
         metrics.storage.read_log.ended(metrics.now() - begun, &span);
         let span = span.map_err(|error| {
-            tracing::error!(%ledger, entry = %place.entry(), %error, "could not read an entry from its entry log; returning an I/O error to the client");
+            tracing::error!(
+                %ledger,
+                entry = %place.entry(),
+                %error,
+                "could not read an entry from its entry log; returning an I/O error to the client"
+            );
             Miss::Code(Code::Io)
         })?;
         let body = body_in(&span, ledger, place.entry()).ok_or(Miss::Code(Code::Io));
@@ -308,7 +313,7 @@ impl ReadOp {
                     ));
                 }
                 let (code, body) = split(view.fetch(*ledger, Some(next)))?;
-                // With striping, the next entry may be stored only on other bookies, so its absence is not an
+                // In a striped ledger, the next entry may be only on other bookies, so its absence is not an
                 // error.
                 let code = if code == Code::NoEntry { Code::Ok } else { code };
                 let entry = if body.is_some() { next.to_wire() } else { EntryId::NONE_ON_WIRE };

@@ -62,10 +62,10 @@ impl Store {
 
     /// Stores version `copy` of an entry and waits until it is durable.
     pub(crate) fn put(&self, ledger: u64, entry: u64, copy: u8) {
-        let room = self.engine.room(2 * BODY_BYTES).now_or_never().flatten();
+        let permit = self.engine.reserve_cache(2 * BODY_BYTES).now_or_never().flatten();
         let mut turn = self.engine.turn();
         turn.add(Add { body: copy_of(ledger, entry, copy), ..add(ledger, entry) }).unwrap();
-        turn.finish(room, Some(0));
+        turn.finish(permit, Some(0));
         self.done.recv().unwrap();
     }
 

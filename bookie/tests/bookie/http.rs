@@ -99,9 +99,9 @@ async fn the_state_uses_bookkeepers_json_format() {
     });
     assert_eq!((status, state), (200, expected));
     let path = "/api/v1/bookie/state/readonly";
-    for wish in [r#"{"readOnly":true}"#, r#"{"readOnly":false}"#] {
-        assert_eq!(self::http(http, "PUT", path, wish).await, (200, wish.into()));
-        assert_eq!(http_get(http, path).await, (200, wish.into()));
+    for request in [r#"{"readOnly":true}"#, r#"{"readOnly":false}"#] {
+        assert_eq!(self::http(http, "PUT", path, request).await, (200, request.into()));
+        assert_eq!(http_get(http, path).await, (200, request.into()));
     }
     assert_eq!(self::http(http, "PUT", path, "yes").await.0, 400);
     assert_eq!(self::http(http, "PUT", path, &" ".repeat(5000)).await.0, 413);

@@ -83,7 +83,10 @@ impl GrpcPort {
             let served = server.serve_with_incoming_shutdown(incoming, stopped);
             tokio::select! {
                 served = served => if let Err(error) = served {
-                    tracing::error!(%error, "the gRPC control server failed; its port is unavailable until the bookie restarts");
+                    tracing::error!(
+                        %error,
+                        "the gRPC control server failed; its port is unavailable until the bookie restarts"
+                    );
                 },
                 () = following => {}
             }

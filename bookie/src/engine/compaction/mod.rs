@@ -129,8 +129,12 @@ impl<T: Send + 'static> Compactor<T> {
                 Err(CompactError::Fatal(error)) => return Err(error),
                 Err(error) => match error.unreadable_log() {
                     Some(log) => {
-                        tracing::error!(log, %error, "could not compact an entry log because part of it is unreadable; skipping \
-                             that log until the bookie restarts");
+                        tracing::error!(
+                            log,
+                            %error,
+                            "could not compact an entry log because part of it is unreadable; skipping \
+                             that log until the bookie restarts"
+                        );
                         unreadable.insert(log);
                     }
                     None => {

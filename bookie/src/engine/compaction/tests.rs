@@ -193,7 +193,7 @@ async fn small_logs_are_merged_though_everything_in_them_lives_and_large_ones_ar
 fn small_logs_are_merged_once_a_size_class_has_enough() {
     const KIB: u64 = 1 << 10;
     let few = |from: u64, count: u64, live: u64| (from..from + count).map(move |log| space(log, 1, live, 0));
-    let chosen = |spaces: Vec<LogSpace>, room| small(spaces, 1 << 20, room);
+    let chosen = |spaces: Vec<LogSpace>, free_bytes| small(spaces, 1 << 20, free_bytes);
     assert_eq!(chosen(few(1, 7, 10 * KIB).collect(), 1 << 30), [0; 0]);
     assert_eq!(chosen(few(1, 20, 2 << 20).collect(), 1 << 30), [0; 0], "large logs are not merged");
     let mixed: Vec<_> = few(1, 7, 10 * KIB).chain(few(20, 9, 200 * KIB)).chain(few(9, 1, 11 * KIB)).collect();
@@ -217,7 +217,7 @@ fn logs_that_free_most_per_byte_copied_are_chosen_first() {
         space(4, 6, 200 * MIB, 800 * MIB),
         space(5, 1, 10 * MIB, 0),
     ];
-    let chosen = |room| sparse(spaces.clone(), 0.8, room);
+    let chosen = |free_bytes| sparse(spaces.clone(), 0.8, free_bytes);
     assert_eq!(chosen(1 << 40), [3, 4]);
     assert_eq!(chosen(100 * MIB), [3, 2]);
     assert_eq!(chosen(5 * MIB), [0; 0]);

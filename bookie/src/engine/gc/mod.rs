@@ -104,7 +104,7 @@ impl<T: Send + 'static> Collector<T> {
             biased;
             () = self.stop.wait() => {}
             () = self.listen(&deletions) => {}
-            () = self.take_requests(&deletions) => {}
+            () = self.forward_sweep_requests(&deletions) => {}
             () = self.collect(&deletions) => {}
         }
     }
@@ -123,7 +123,7 @@ impl<T: Send + 'static> Collector<T> {
         }
     }
 
-    async fn take_requests(&self, deletions: &Deletions) {
+    async fn forward_sweep_requests(&self, deletions: &Deletions) {
         loop {
             self.sweep_request.next().await;
             deletions.request_sweep();
@@ -171,7 +171,10 @@ impl<T: Send + 'static> Collector<T> {
                 }
                 Ok(()) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "garbage collection could not check for deleted ledgers; retrying after a delay");
+                    tracing::warn!(
+                        %error,
+                        "garbage collection could not check for deleted ledgers; retrying after a delay"
+                    );
                     self.clock.sleep(RETRY_DELAY).await;
                 }
             }

@@ -146,7 +146,11 @@ impl<T: Send + 'static> Engine<T> {
                 // removes it.
                 Err(error) => {
                     self.metrics.gc.failed_to_delete.add(1);
-                    tracing::warn!(log = row.log, %error, "could not remove an unused entry log; it is removed at the next start");
+                    tracing::warn!(
+                        log = row.log,
+                        %error,
+                        "could not remove an unused entry log; it is removed at the next start"
+                    );
                 }
             }
         }

@@ -21,7 +21,11 @@ impl<T: Send + 'static> Engine<T> {
         let log = self.lock().logs.get(&log).map(|open| open.log.clone())?;
         let live = self.live_ranges(&log);
         let live = live.inspect_err(|error| {
-            tracing::error!(log = log.id, %error, "scrubbing could not read the index of an entry log; skipping that log in this pass");
+            tracing::error!(
+                log = log.id,
+                %error,
+                "scrubbing could not read the index of an entry log; skipping that log in this pass"
+            );
         });
         Some(Scrub(LiveParts::new(live.ok()?)))
     }

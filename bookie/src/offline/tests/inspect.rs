@@ -49,8 +49,8 @@ fn a_file_is_found_by_its_name() {
             assert_eq!(log.runs, runs.len() as u64);
         }
     }
-    let stranger = inspect_file(&storage, &dirs(), Path::new("stranger"));
-    assert!(matches!(stranger, Err(OfflineError::UnknownFile { .. })));
+    let foreign = inspect_file(&storage, &dirs(), Path::new("stranger"));
+    assert!(matches!(foreign, Err(OfflineError::UnknownFile { .. })));
 }
 
 #[test]

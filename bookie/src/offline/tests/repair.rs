@@ -123,7 +123,7 @@ fn a_repair_cut_short_between_its_renames_goes_on() {
 }
 
 #[test]
-fn a_damaged_segment_header_or_stamp_is_written_anew() {
+fn a_damaged_segment_header_or_identity_file_is_rewritten() {
     let storage = store();
     let has_begun = |(path, bytes): &(&PathBuf, &Vec<u8>)| {
         path.to_string_lossy().contains("/journal-") && SegmentHeader::decode(bytes).is_ok()
@@ -194,7 +194,7 @@ fn a_missing_log_is_forgotten_only_with_consent() {
 }
 
 #[test]
-fn the_mark_of_a_damaged_journal_goes_only_with_consent() {
+fn the_damaged_journal_flag_is_cleared_only_with_accept_loss() {
     let storage = store();
     let (segment, at) = a_live_record(&storage);
     flip(&storage, &segment, at + 40);

@@ -162,8 +162,11 @@ pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> 
             response::info(header, Code::Ok, wanted(TOTAL, total), wanted(FREE, free))
         }
         Err(error) => {
-            tracing::error!(%error, "could not read the disk space of the ledger directories; returning an I/O error to the \
-                 client");
+            tracing::error!(
+                %error,
+                "could not read the disk space of the ledger directories; returning an I/O error to the \
+                 client"
+            );
             response::info(header, Code::Io, None, None)
         }
     }
