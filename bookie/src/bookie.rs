@@ -132,7 +132,7 @@ impl Bookie {
         env: Environment,
         welcome: Welcome,
     ) -> Result<Bookie, StartError> {
-        config.check().map_err(StartError::Config)?;
+        config.check().map_err(|error| StartError::Config(error.to_string()))?;
         let authenticator = config.auth.clone().map(|auth| Authenticator::load(auth, env.clock.clone()));
         let authenticator = authenticator.transpose()?.map(Arc::new);
         let tls = tls(&config, authenticator.clone())?;

@@ -14,6 +14,12 @@ use crate::journal::JournalDevice;
 /// Default maximum frame size. Fits a Pulsar message of the maximum size with all its headers.
 const FRAME_BYTES_MAX: usize = (5 << 20) + (64 << 10);
 
+/// Maximum size of the write cache.
+const WRITE_CACHE_BYTES_MAX: usize = 1 << 30;
+
+/// Minimum size of a journal segment.
+const SEGMENT_BYTES_MIN: u64 = 1 << 16;
+
 /// The configuration of one bookie. The directories have no default; [`Config::new`] provides defaults for
 /// the other fields.
 #[derive(Clone, Debug)]
@@ -148,42 +154,60 @@ impl Config {
     }
 
     /// Checks that the settings are within their limits and consistent with each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), InvalidConfig> {
         if self.ledger_dirs.is_empty() {
-            return Err("at least one ledger directory is needed".into());
+            return Err(InvalidConfig::NoLedgerDir);
         }
         // One half of the write cache must hold a batch (up to 1 MiB plus one frame) while the other half is
         // being flushed.
-        let least = 4 * self.frame_bytes_max.max(1 << 20);
-        if self.write_cache_bytes < least || self.write_cache_bytes > 1 << 30 {
-            return Err(format!(
-                "write_cache_bytes must lie between {least} (4 × frame_bytes_max and 4 MiB) and {}",
-                1 << 30
-            ));
+        let min = 4 * self.frame_bytes_max.max(1 << 20);
+        if !(min..=WRITE_CACHE_BYTES_MAX).contains(&self.write_cache_bytes) {
+            return Err(InvalidConfig::WriteCacheSize { min });
         }
-        let least = self.frame_bytes_max.saturating_mul(4);
-        if self.in_flight_bytes_max < least {
-            return Err(format!("in_flight_bytes_max must be at least {least} (4 × frame_bytes_max)"));
+        let min = self.frame_bytes_max.saturating_mul(4);
+        if self.in_flight_bytes_max < min {
+            return Err(InvalidConfig::InFlightBudget { min });
         }
         if self.connections_max == 0 {
-            return Err("connections_max must be at least 1".into());
+            return Err(InvalidConfig::NoConnections);
         }
         let verifies_clients = self.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
         if self.auth.as_ref().is_some_and(|auth| !(auth.certificates && verifies_clients)) {
-            return Err(
-                "brokers prove themselves to a bookie with certificates: authentication needs --auth-tls"
-                    .into(),
-            );
+            return Err(InvalidConfig::AuthWithoutCertificates);
         }
         if self.tls_required && self.tls.is_none() {
-            return Err("tls_required needs a TLS certificate and key".into());
+            return Err(InvalidConfig::TlsWithoutCertificate);
         }
         if !(0.0..=1.0).contains(&self.compaction_live_ratio) {
-            return Err("compaction_live_ratio must lie between 0 and 1".into());
+            return Err(InvalidConfig::CompactionRatio);
         }
-        if self.segment_bytes < 1 << 16 {
-            return Err("segment_bytes must be at least 65536".into());
+        if self.segment_bytes < SEGMENT_BYTES_MIN {
+            return Err(InvalidConfig::SegmentSize);
         }
         Ok(())
     }
+}
+
+/// A setting that is out of range or that conflicts with another setting.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidConfig {
+    #[error("at least one ledger directory is needed; see --ledger-dir")]
+    NoLedgerDir,
+    #[error(
+        "write_cache_bytes must be between {min} (4 × frame_bytes_max, and at least 4 MiB) and \
+         {WRITE_CACHE_BYTES_MAX}; see --write-cache"
+    )]
+    WriteCacheSize { min: usize },
+    #[error("in_flight_bytes_max must be at least {min} (4 × frame_bytes_max)")]
+    InFlightBudget { min: usize },
+    #[error("connections_max must be at least 1")]
+    NoConnections,
+    #[error("brokers authenticate to a bookie with client certificates, so authentication needs --auth-tls")]
+    AuthWithoutCertificates,
+    #[error("tls_required needs a TLS certificate and key; see --tls-cert and --tls-key")]
+    TlsWithoutCertificate,
+    #[error("compaction_live_ratio must be between 0 and 1; see --compaction-live-ratio")]
+    CompactionRatio,
+    #[error("segment_bytes must be at least {SEGMENT_BYTES_MIN}; see --journal-segment")]
+    SegmentSize,
 }

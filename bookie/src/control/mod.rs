@@ -9,6 +9,7 @@ mod http;
 mod port;
 mod switch;
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -55,6 +56,20 @@ pub(crate) struct BookieInfo {
 
 /// A source of additional metrics, in Prometheus text format, from outside the bookie crate.
 pub(crate) type ExtraMetrics = Box<dyn Fn() -> String + Send + Sync>;
+
+/// The reason why the operator's read-only flag could not be changed.
+#[derive(Debug, thiserror::Error)]
+enum SetReadOnlyError {
+    /// The marker file could not be updated, so the state after a restart is unknown.
+    #[error(
+        "the bookie is read-only, but the setting cannot be recorded in {}: {error}; fix the directory and \
+         retry",
+        dir.display()
+    )]
+    NotPersisted { dir: PathBuf, error: io::Error },
+    #[error("the bookie is shutting down; retry after it has restarted")]
+    ShuttingDown,
+}
 
 /// The state shared by the HTTP and gRPC control ports.
 pub(crate) struct Control {
@@ -162,18 +177,15 @@ impl Control {
 
     /// Sets or clears the operator's read-only flag and persists it across restarts. Returns the resulting
     /// mode.
-    async fn set_read_only(&self, on: bool) -> Result<Mode, String> {
+    async fn set_read_only(&self, on: bool) -> Result<Mode, SetReadOnlyError> {
         let (engine, switch) = (self.engine.clone(), self.switch.clone());
         let set = tokio::task::spawn_blocking(move || switch.set(&engine, on)).await;
         match set {
             Ok(Ok(())) => Ok(self.mode()),
             Ok(Err(error)) => {
-                let dir = self.info.journal_dir.display();
-                Err(format!(
-                    "the bookie is read-only now, but that cannot be recorded in {dir}: {error}; repair it and ask again"
-                ))
+                Err(SetReadOnlyError::NotPersisted { dir: self.info.journal_dir.clone(), error })
             }
-            Err(_) => Err("the bookie is ending; ask again once it runs".into()),
+            Err(_) => Err(SetReadOnlyError::ShuttingDown),
         }
     }
 

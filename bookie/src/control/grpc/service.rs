@@ -126,7 +126,11 @@ impl BookieControl for Service {
 
     async fn set_read_only(&self, request: Request<SetReadOnlyRequest>) -> RpcResult<SetReadOnlyResponse> {
         let read_only = request.into_inner().read_only;
-        let mode = self.control.set_read_only(read_only).await.map_err(Status::internal)?;
+        let mode = self
+            .control
+            .set_read_only(read_only)
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
         let reasons = convert::reasons(mode);
         Ok(Response::new(SetReadOnlyResponse { read_only: mode.is_read_only(), reasons }))
     }
@@ -134,7 +138,7 @@ impl BookieControl for Service {
     type DrainStream = BoxStream<'static, Result<DrainProgress, Status>>;
 
     async fn drain(&self, _: Request<DrainRequest>) -> RpcResult<Self::DrainStream> {
-        self.control.set_read_only(true).await.map_err(Status::internal)?;
+        self.control.set_read_only(true).await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(drain::start(self.control.clone())))
     }
 }
