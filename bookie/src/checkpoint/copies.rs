@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_common::storage::Storage;
 
+use super::format::BLOCK_BYTES;
 use super::{Checkpoint, NAME, ReadError, newest_with};
 use crate::files;
 
@@ -141,6 +142,15 @@ impl Copy {
         change: &Bytes,
     ) -> Result<(), UpdateError> {
         let known = self.file.take().expect("the caller checked `needs_base` before appending");
+        assert_eq!(
+            number,
+            known.number + 1,
+            "a checkpoint change must directly follow the file's last checkpoint"
+        );
+        assert!(
+            change.len().is_multiple_of(BLOCK_BYTES),
+            "a checkpoint change must fill whole blocks, so that the next append never rewrites it"
+        );
         let failed = |error, untouched| UpdateError { error, untouched };
         let file = storage.open(&self.path.join(NAME)).map_err(|error| failed(error, false))?;
         if let Err(error) = file.write_all_at(change, known.end) {

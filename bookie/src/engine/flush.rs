@@ -268,6 +268,10 @@ impl<T: Send + 'static> Engine<T> {
             durable >= progress.covered.sequence,
             "a checkpoint must cover at least the journal records that the previous checkpoint covered"
         );
+        assert!(
+            durable <= sequence && progress.pending.is_none(),
+            "a checkpoint must not cover journal records whose entries are not in an entry log"
+        );
         let floor = self.journal.files.floor(durable);
         progress.covered = JournalCoverage { sequence: durable, floor };
         let recorded = self.write_checkpoint(progress)?;

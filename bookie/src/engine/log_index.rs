@@ -128,7 +128,8 @@ impl<T: Send + 'static> Engine<T> {
     /// overlapping parts are trimmed stay valid. Blocks on disk I/O.
     pub(super) fn index_log(&self, open: OpenLog, runs: &[Run]) {
         let log = open.log.clone();
-        self.lock().logs.insert(log.id, open);
+        let replaced = self.lock().logs.insert(log.id, open);
+        assert!(replaced.is_none(), "a flush must not reuse the id of an open entry log");
         for runs in runs.chunks(RUNS_PER_TURN) {
             let pending = {
                 let state = self.lock();

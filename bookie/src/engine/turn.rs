@@ -55,6 +55,8 @@ pub(crate) struct Turn<'a, T: Send + 'static> {
     hits: u64,
     misses: u64,
     has_cache_capacity: bool,
+    /// The sequence number that this turn's first record will get, if a fence has relied on that number.
+    first_sequence: Option<u64>,
 }
 
 impl<'a, T: Send + 'static> Turn<'a, T> {
@@ -66,6 +68,7 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
             hits: 0,
             misses: 0,
             has_cache_capacity: true,
+            first_sequence: None,
         }
     }
 
@@ -119,6 +122,7 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
             Some(sequence) => sequence <= durable,
             None => {
                 self.records.push(Record::Fence { ledger });
+                self.first_sequence.get_or_insert(next);
                 let sequence = next + self.records.len() as u64 - 1;
                 self.state.ledgers.ensure(ledger).fence(sequence);
                 self.state.waiters.changed(ledger);
@@ -211,7 +215,14 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
             self.engine.spend_space(&mut self.state, bytes as u64);
         }
         if !records.is_empty() || token.is_some() {
-            self.engine.journal.queue.push(Submission { records, token });
+            let count = records.len() as u64;
+            let last = self.engine.journal.queue.push(Submission { records, token });
+            // A fence counts as durable once its predicted sequence number is durable. A journal that has
+            // stopped drops the records and assigns no numbers.
+            assert!(
+                self.first_sequence.is_none_or(|first| last + 1 == first + count || last + 1 == first),
+                "a fence record must get the sequence number that the ledger table holds for it"
+            );
         }
         if self.state.flush_is_due(&self.engine.limits) {
             self.engine.flush.request();

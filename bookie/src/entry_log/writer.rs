@@ -154,6 +154,11 @@ impl Writer {
         let Writer { instance, log, mut out, mut slots, mut runs } = self;
         let entries = slots.len() as u64;
         let slots_at = out.position();
+        debug_assert_eq!(
+            runs.iter().map(|run| run.count).sum::<u64>(),
+            entries,
+            "the runs of an entry log must list every entry that was written"
+        );
         slots.push(slots_at);
         for slot in slots {
             out.put(&slot.to_be_bytes())?;
@@ -200,6 +205,7 @@ impl Output {
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        assert!(self.chunk.len().is_multiple_of(ALIGNMENT), "an entry log must be written in whole blocks");
         self.file.write_all_at(&self.chunk, self.flushed)?;
         self.flushed += self.chunk.len() as u64;
         self.chunk.clear();

@@ -71,6 +71,7 @@ impl Ledger {
     }
 
     pub(super) fn set_key(&mut self, key: Option<KeyId>) {
+        assert!(self.key.is_none() || self.key == key, "a ledger's master key must never change");
         self.changed |= self.key != key;
         self.key = key;
     }
@@ -90,6 +91,7 @@ impl Ledger {
     }
 
     pub(crate) fn fence(&mut self, sequence: u64) {
+        assert!(sequence <= self.fenced, "an existing fence must never be lifted or moved to a later record");
         self.changed |= self.fenced == NOT_FENCED;
         self.fenced = sequence;
     }

@@ -99,6 +99,10 @@ impl Runs {
         all.extend(rest.inspect(|piece| usage.add(piece)));
         all.sort_unstable_by_key(Part::first);
         self.to_vec().splice(from..to, all);
+        debug_assert!(
+            self.parts().is_sorted_by(|a, b| a.last() < b.first()),
+            "the parts of a ledger must be sorted and must not overlap"
+        );
     }
 
     /// Redirects to `copy` the parts that it covers and that are currently in one of `logs`.

@@ -86,6 +86,11 @@ impl ActiveSegment {
     pub(super) fn advance(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
         let offset = self.position;
         let end = offset + bytes;
+        // Only the padding of the last block may extend past the segment size.
+        assert!(
+            self.is_empty() || end.saturating_sub(self.segment_bytes) < ALIGNMENT as u64,
+            "a batch must fit in its segment unless it is the segment's first batch"
+        );
         if end > self.written {
             if !Self::is_large(bytes) {
                 self.fill(end)?;

@@ -48,6 +48,8 @@ pub(super) struct Writer<T> {
     next_segment: u64,
     /// The sequence number of the next record to write. Between batches, all earlier records are durable.
     next_sequence: u64,
+    /// The sequence number after the last record whose write and sync have succeeded.
+    synced_end: u64,
     /// The reusable buffer in which each batch is encoded.
     buffer: AlignedBuffer,
     metrics: Arc<Metrics>,
@@ -66,6 +68,7 @@ impl<T> Writer<T> {
     ) -> Self {
         Writer {
             next_sequence: queue.durable() + 1,
+            synced_end: queue.durable() + 1,
             queue,
             files,
             preallocation,
@@ -117,6 +120,12 @@ impl<T> Writer<T> {
             self.write_records(batch, size)?;
             self.preallocate(size as u64)?;
         }
+        let records: u64 = batch.iter().map(|s| s.records.len() as u64).sum();
+        assert_eq!(
+            self.synced_end,
+            first + records,
+            "every record of a batch must be synced before the batch is acknowledged"
+        );
         let mut tokens = batch.drain(..).filter_map(|s| s.token).collect();
         if self.queue.set_durable(self.next_sequence - 1) {
             complete(&mut tokens);
@@ -149,8 +158,15 @@ impl<T> Writer<T> {
             length,
             "an encoded batch must have exactly the length that was reserved for it"
         );
+        assert!(
+            !self.device.is_direct() || offset.is_multiple_of(ALIGNMENT as u64),
+            "a direct write must start on a block boundary, so that it never rewrites synced records"
+        );
         let since = self.metrics.now();
         let written = self.device.write(&*file, &bytes, offset);
+        if written.is_ok() {
+            self.synced_end = self.next_sequence;
+        }
         let ended = self.metrics.now();
         self.metrics.journal.synced(records, length as u64, ended - since, written.is_ok());
         self.queue.sync_time.record(since, ended);

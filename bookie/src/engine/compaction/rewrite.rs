@@ -193,7 +193,12 @@ impl<T: Send + 'static> Engine<T> {
     /// the new log. The caller must hold the flush lock.
     fn switch_to(&self, open: OpenLog, runs: &[Run], victims: &[u64]) {
         let log = open.log.clone();
-        self.lock().logs.insert(log.id, open);
+        debug_assert!(
+            victims.iter().all(|victim| *victim < log.id),
+            "a compacted log must have a higher id than the logs that it replaces"
+        );
+        let replaced = self.lock().logs.insert(log.id, open);
+        assert!(replaced.is_none(), "a compaction must not reuse the id of an open entry log");
         for runs in runs.chunks(RUNS_PER_TURN) {
             self.lock().ledgers.move_runs(&log, runs, victims);
         }

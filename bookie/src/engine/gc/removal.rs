@@ -139,6 +139,8 @@ impl<T: Send + 'static> Engine<T> {
         }
         let mut bytes = 0;
         for row in logs.iter().map(OpenLog::row) {
+            let live_entries = self.lock().ledgers.usage_of(row.log).entries;
+            assert_eq!(live_entries, 0, "an entry log must have no live entries when its file is deleted");
             tracing::info!(log = row.log, bytes = row.bytes, "removing an entry log without live entries");
             match self.disk.remove_log(&row) {
                 Ok(()) => bytes += row.bytes,
