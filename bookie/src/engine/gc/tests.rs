@@ -272,7 +272,7 @@ async fn while_the_store_answers_with_errors_nothing_is_forgotten() {
     fixture.pass(INTERVAL + 3 * GRACE).await;
     assert_eq!(fixture.ledgers(), [1, 2]);
     fixture.metadata.fails.store(false, Ordering::Relaxed);
-    fixture.pass(GRACE + 3 * RETRY).await;
+    fixture.pass(GRACE + 3 * RETRY_DELAY).await;
     assert_eq!(fixture.ledgers(), [0; 0]);
     fixture.background.end().await;
 }
@@ -288,7 +288,7 @@ async fn an_emptied_store_is_no_proof_of_anything() {
     fixture.pass(INTERVAL + 3 * GRACE).await;
     assert_eq!(fixture.ledgers(), [1, 2]);
     fixture.metadata.put(&cookie, kept.bytes, Expect::Any).await.unwrap();
-    fixture.pass(3 * RETRY).await;
+    fixture.pass(3 * RETRY_DELAY).await;
     assert_eq!(fixture.ledgers(), [0; 0]);
     fixture.background.end().await;
 }
@@ -298,7 +298,7 @@ async fn a_burst_of_deletions_too_long_for_the_watch_is_found_at_once_all_the_sa
     let fixture = Fixture::with(1..3001).await;
     let delete = |ledger| Op::Delete { key: ledger_path(LedgerId(ledger)), expect: Expect::Any };
     fixture.metadata.transact((1..=2990).map(delete).collect()).await.unwrap();
-    fixture.pass(GRACE + 2 * RETRY).await;
+    fixture.pass(GRACE + 2 * RETRY_DELAY).await;
     assert_eq!(fixture.ledgers(), (2991..=3000).collect::<Vec<_>>());
     fixture.background.end().await;
 }

@@ -36,7 +36,7 @@ async fn each_damaged_entry_is_found_and_named_once_at_the_allowed_rate() {
     while clock.sleepers() == 0 {
         tokio::task::yield_now().await;
     }
-    clock.advance(FIRST_AFTER);
+    clock.advance(INITIAL_DELAY);
     for pass in 1..=2 {
         while store.engine.findings.counts().scrub_passes < pass {
             while clock.sleepers() == 0 {
@@ -45,9 +45,9 @@ async fn each_damaged_entry_is_found_and_named_once_at_the_allowed_rate() {
             clock.advance(Duration::from_millis(100));
         }
         if pass == 1 {
-            let took = clock.now() - FIRST_AFTER;
+            let took = clock.now() - INITIAL_DELAY;
             assert!((4..7).contains(&took.as_secs()), "100 kB at 20 kB a second took {took:?}");
-            clock.advance(PASS_EVERY);
+            clock.advance(PASS_INTERVAL);
         }
     }
     let damaged = [(LedgerId(2), EntryId(13), 1), (LedgerId(3), EntryId(49), 1)];
