@@ -71,7 +71,7 @@ impl Announcement {
                 Ok(()) = mode.changed() => match self.announce(&lease).await {
                     Ok(()) => {
                         let mode = *self.mode.borrow();
-                        tracing::info!(bookie = %self.bookie, %mode, "announced");
+                        tracing::info!(bookie = %self.bookie, %mode, "updated the bookie registration");
                         continue;
                     }
                     // The write may or may not have been applied. Registering under a new lease overwrites it

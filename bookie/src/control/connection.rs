@@ -91,8 +91,10 @@ impl Acceptor {
                 opened = guard.open(stream) => opened,
                 () = &mut deadline => return None,
             };
-            let (stream, link) =
-                opened.inspect_err(|error| tracing::debug!(%error, "could not set up a connection on a control port; closing it")).ok()?;
+            let opened = opened.inspect_err(|error| {
+                tracing::debug!(%error, "could not set up a connection on a control port; closing it");
+            });
+            let (stream, link) = opened.ok()?;
             let watched = link.clone();
             let abort = async move {
                 tokio::select! {

@@ -116,8 +116,11 @@ impl LogCheck<'_> {
                     before.is_none_or(|before| before < *claim) && after.is_none_or(|after| *claim < after)
                 });
                 let around = |id: Option<(u64, u64)>| id.map_or("none".into(), |(l, e)| format!("{l}:{e}"));
-                let detail =
-                    format!("unreadable bytes between entry {} and entry {}", around(before), around(after));
+                let detail = format!(
+                    "unreadable bytes (previous entry: {}, next entry: {})",
+                    around(before),
+                    around(after)
+                );
                 let what = if claim.is_some() { FindingKind::Entry } else { FindingKind::Stretch };
                 let mut finding = Finding::damage(what, &self.file.path, detail);
                 if let Some((ledger, entry)) = claim {
