@@ -15,6 +15,8 @@ mod kafka;
 mod memory;
 mod metadata;
 mod perf;
+#[cfg(test)]
+mod reference;
 mod runtime;
 mod security;
 mod send;
