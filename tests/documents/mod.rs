@@ -1,6 +1,6 @@
-//! What the documents say can be done: their commands run, and their links lead somewhere.
+//! Tests the documentation: its commands must work, and its links must point to existing files and headings.
 //!
-//! How a page marks what a test cannot run stands in `docs/testing.md`.
+//! `docs/testing.md` explains how a page marks a block that the tests cannot run.
 
 mod page;
 mod session;
@@ -15,22 +15,23 @@ use regex::Regex;
 use self::page::{Page, root};
 use self::session::Session;
 
-/// Calls `act` with every source, script and configuration below a folder.
-fn each_file(folder: &Path, act: &mut impl FnMut(&Path, &str) -> Result<()>) -> Result<()> {
-    const KINDS: [&str; 7] = ["rs", "py", "toml", "yaml", "service", "md", "sh"];
+/// Calls `visit` with the path and text of every source, script, configuration and Markdown file below a
+/// folder.
+fn each_file(folder: &Path, visit: &mut impl FnMut(&Path, &str) -> Result<()>) -> Result<()> {
+    const EXTENSIONS: [&str; 7] = ["rs", "py", "toml", "yaml", "service", "md", "sh"];
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         if path.is_dir() {
-            each_file(&path, act)?;
-        } else if path.extension().is_some_and(|kind| KINDS.iter().any(|known| kind == *known)) {
-            act(&path, &fs::read_to_string(&path)?)?;
+            each_file(&path, visit)?;
+        } else if path.extension().is_some_and(|kind| EXTENSIONS.iter().any(|known| kind == *known)) {
+            visit(&path, &fs::read_to_string(&path)?)?;
         }
     }
     Ok(())
 }
 
-/// Names of tests in the tables of a page: single words in the manner of functions.
-fn named(page: &str) -> Vec<&str> {
+/// Returns the test names in the tables of a page: the code spans that consist of one snake_case word.
+fn test_names(page: &str) -> Vec<&str> {
     let rows = page.lines().filter(|line| line.starts_with('|'));
     let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
     let is_function = |name: &&str| {
@@ -40,18 +41,18 @@ fn named(page: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_test_that_the_compatibility_page_names_is_there() -> Result<()> {
+fn every_test_that_the_compatibility_page_names_has_heading() -> Result<()> {
     let page = fs::read_to_string(root().join("docs/compatibility.md"))?;
-    let names = named(&page);
-    ensure!(names.len() > 20, "the page names {} tests", names.len());
+    let names = test_names(&page);
+    ensure!(names.len() > 20, "docs/compatibility.md names only {} tests", names.len());
     let mut all = String::new();
     each_file(&root().join("tests"), &mut |_, text| {
         all.push_str(text);
         Ok(())
     })?;
     for name in names {
-        let is_there = ["fn ", "def "].iter().any(|kind| all.contains(&format!("{kind}{name}(")));
-        ensure!(is_there, "{name} is no test");
+        let exists = ["fn ", "def "].iter().any(|kind| all.contains(&format!("{kind}{name}(")));
+        ensure!(exists, "docs/compatibility.md names the test {name}, which does not exist");
     }
     Ok(())
 }
@@ -59,7 +60,7 @@ fn every_test_that_the_compatibility_page_names_is_there() -> Result<()> {
 #[test]
 fn links_lead_to_files_and_headings() -> Result<()> {
     let pages = Page::all()?;
-    let is_there = |file: &str, heading: &str| {
+    let has_heading = |file: &str, heading: &str| {
         let page = pages.iter().find(|page| page.name == file);
         heading.is_empty() || page.is_some_and(|page| page.anchors().iter().any(|anchor| anchor == heading))
     };
@@ -70,21 +71,21 @@ fn links_lead_to_files_and_headings() -> Result<()> {
             let file = if file.is_empty() { page.name.clone() } else { format!("{folder}{file}") };
             let file = file.strip_prefix("docs/../").unwrap_or(&file);
             ensure!(
-                root().join(file).exists() && is_there(file, heading),
-                "{}: {link} leads nowhere",
+                root().join(file).exists() && has_heading(file, heading),
+                "{}: the target of the link {link} does not exist",
                 page.name
             );
         }
     }
-    // What programs, scripts and units say of the pages.
+    // Source files, scripts and systemd units also refer to pages.
     let mention = Regex::new(r"docs/([a-z-]+\.md)(?:#([a-z-]+))?")?;
     for folder in ["bookie", "broker", "common", "deploy", "proto", "tests"] {
         each_file(&root().join(folder), &mut |path, text| {
             for found in mention.captures_iter(text) {
                 let file = format!("docs/{}", &found[1]);
                 let heading = found.get(2).map_or("", |heading| heading.as_str());
-                let leads = root().join(&file).exists() && is_there(&file, heading);
-                ensure!(leads, "{}: {} leads nowhere", path.display(), &found[0]);
+                let exists = root().join(&file).exists() && has_heading(&file, heading);
+                ensure!(exists, "{}: the page or heading {} does not exist", path.display(), &found[0]);
             }
             Ok(())
         })?;
@@ -95,9 +96,38 @@ fn links_lead_to_files_and_headings() -> Result<()> {
 #[test]
 fn the_readme_lists_every_page() -> Result<()> {
     let pages = Page::all()?;
-    let readme = pages.iter().find(|page| page.name == "README.md").context("a README")?;
+    let readme = pages.iter().find(|page| page.name == "README.md").context("README.md is missing")?;
     for page in pages.iter().filter(|page| page.name != readme.name) {
         ensure!(readme.links().any(|link| link == page.name), "README.md does not list {}", page.name);
+    }
+    Ok(())
+}
+
+#[test]
+fn common_search_terms_are_in_a_heading_or_the_opening_paragraph() -> Result<()> {
+    /// Each search term, with a page on which a user expects to find it.
+    const TERMS: [(&str, &str); 11] = [
+        ("retry", "docs/delivery-semantics.md"),
+        ("timeout", "docs/delivery-semantics.md"),
+        ("timeout", "docs/limits.md"),
+        ("throughput", "docs/benchmarks.md"),
+        ("latency", "docs/benchmarks.md"),
+        ("at least once", "docs/delivery-semantics.md"),
+        ("throttling", "docs/limits.md"),
+        ("throttling", "docs/tenants.md"),
+        ("permissions", "docs/tenants.md"),
+        ("replication factor", "docs/brokers.md"),
+        ("upgrade", "docs/upgrading.md"),
+    ];
+    let pages = Page::all()?;
+    for (term, name) in TERMS {
+        let page =
+            pages.iter().find(|page| page.name == name).with_context(|| format!("{name} is missing"))?;
+        let has_term = |text: &str| text.to_lowercase().contains(term);
+        ensure!(
+            page.headings().any(has_term) || has_term(&page.opening_paragraph()),
+            "{name}: '{term}' is neither in a heading nor in the opening paragraph"
+        );
     }
     Ok(())
 }
@@ -113,19 +143,23 @@ fn commands_and_files_within_sentences_are_known() -> Result<()> {
     Ok(())
 }
 
-/// Works through a page from top to bottom.
-fn try_out(page: &Page) -> Result<()> {
+/// Runs the `sh` and `python` blocks of a page from top to bottom. A block that cannot run is only checked
+/// for unknown commands, flags and paths.
+fn run_page(page: &Page) -> Result<()> {
     let mut blocks = page.blocks()?;
     blocks.retain(|block| ["sh", "python"].contains(&block.language.as_str()));
-    let missing = session::missing(&blocks);
+    let missing = session::missing_program(&blocks);
     if let Some(missing) = missing {
-        println!("SKIPPED documents {}: no {missing}; its commands are only looked up", page.name);
+        println!(
+            "SKIPPED documents {}: {missing} is not installed; the commands are checked but not run",
+            page.name
+        );
     }
     let mut session = Session::new()?;
     for block in &blocks {
         let at = || format!("{}:{}", page.name, block.line);
         if block.language == "python" && std::env::var_os("MAGNETAR_PYTHON").is_none() {
-            println!("SKIPPED documents {}: MAGNETAR_PYTHON names no interpreter (run tests/run)", at());
+            println!("SKIPPED documents {}: MAGNETAR_PYTHON is not set; use tests/run", at());
         } else if block.is_run && missing.is_none() {
             session.run(block).with_context(at)?;
         } else {
@@ -139,8 +173,9 @@ fn try_out(page: &Page) -> Result<()> {
 fn every_command_works_and_prints_what_the_page_shows() -> Result<()> {
     let pages = Page::all()?;
     let failures = std::thread::scope(|scope| {
-        let tries: Vec<_> = pages.iter().map(|page| scope.spawn(|| try_out(page))).collect();
-        let outcomes = tries.into_iter().map(|page| page.join().expect("a page is tried out"));
+        let runs: Vec<_> = pages.iter().map(|page| scope.spawn(|| run_page(page))).collect();
+        let outcomes =
+            runs.into_iter().map(|page| page.join().expect("the thread that runs a page does not panic"));
         outcomes.filter_map(|outcome| outcome.err().map(|error| format!("{error:#}"))).collect::<Vec<_>>()
     });
     if !failures.is_empty() {

@@ -1,41 +1,41 @@
-//! A page as a reader sees it: blocks of commands with what they print, links and headings.
+//! Parses a Markdown page into its code blocks with their expected output, its links and its headings.
 //!
-//! Called by the tests of the documents. It must never run anything.
+//! The documentation tests call this module. It never runs a command.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-/// Before a block that a test cannot run; the reason follows, and `-->`.
+/// The start of the comment that precedes a block that the tests cannot run. The reason and `-->` follow.
 const NOT_RUN: &str = "<!-- not run:";
 
-/// The folder that the pages are relative to.
+/// Returns the root of the repository, which page names are relative to.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// `README.md` or a page below `docs/`.
+/// A Markdown page in the root of the repository or in `docs/`.
 pub(crate) struct Page {
-    /// From the root.
+    /// The page's path, relative to the root of the repository.
     pub(crate) name: String,
     pub(crate) text: String,
 }
 
-/// A fenced block.
+/// A fenced code block.
 pub(crate) struct Block {
     pub(crate) language: String,
     pub(crate) code: String,
-    /// Of its first line of code, from 1.
+    /// The line number of the block's first line of code, counted from 1.
     pub(crate) line: usize,
-    /// Whether a test can run it.
+    /// Whether the tests run the block, which they do unless it is marked as not run.
     pub(crate) is_run: bool,
-    /// The lines of the `text` block behind it.
+    /// The expected output: the lines of the `text` block that directly follows this block.
     pub(crate) printed: Vec<String>,
 }
 
 impl Page {
     pub(crate) fn all() -> Result<Vec<Self>> {
-        let mut names = vec!["README.md".to_owned()];
+        let mut names = ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(str::to_owned).to_vec();
         for entry in std::fs::read_dir(root().join("docs"))? {
             names.push(format!("docs/{}", entry?.file_name().to_string_lossy()));
         }
@@ -48,11 +48,12 @@ impl Page {
         names.into_iter().map(read).collect()
     }
 
-    /// Its blocks in order, but for those of what others print.
+    /// Returns the page's code blocks in order. A `text` block directly after another block becomes that
+    /// block's expected output.
     pub(crate) fn blocks(&self) -> Result<Vec<Block>> {
         let mut blocks: Vec<Block> = Vec::new();
         let mut lines = self.text.lines().enumerate();
-        // The last line with something on it.
+        // `before` is the most recent line that was not empty.
         let mut before = "";
         while let Some((number, line)) = lines.next() {
             let Some(language) = line.strip_prefix("```") else {
@@ -65,7 +66,11 @@ impl Page {
                 Some(last) if language == "text" && before == "```" => last.printed = inside,
                 _ => {
                     let reason = before.strip_prefix(NOT_RUN).and_then(|rest| rest.strip_suffix("-->"));
-                    ensure!(reason != Some(" "), "{}:{number}: give a reason", self.name);
+                    ensure!(
+                        reason != Some(" "),
+                        "{}:{number}: a 'not run' comment must give a reason",
+                        self.name
+                    );
                     blocks.push(Block {
                         language: language.to_owned(),
                         code: inside.join("\n"),
@@ -80,7 +85,7 @@ impl Page {
         Ok(blocks)
     }
 
-    /// Its text without fenced blocks.
+    /// Returns the page's lines outside fenced code blocks.
     fn prose(&self) -> impl Iterator<Item = &str> {
         let mut is_code = false;
         self.text.lines().filter(move |line| {
@@ -90,24 +95,34 @@ impl Page {
         })
     }
 
-    /// What stands between single backquotes.
+    /// Returns the text of each inline code span.
     pub(crate) fn quoted(&self) -> impl Iterator<Item = &str> {
         self.prose().flat_map(|line| line.split('`').skip(1).step_by(2))
     }
 
-    /// Where its links lead, as written.
+    /// Returns the target of each link, as written.
     pub(crate) fn links(&self) -> impl Iterator<Item = &str> {
         self.prose().flat_map(|line| line.split("](").skip(1)).filter_map(|rest| rest.split(')').next())
     }
 
-    /// What links call its headings, as GitHub makes it of them.
+    /// Returns the heading lines, including their `#` characters.
+    pub(crate) fn headings(&self) -> impl Iterator<Item = &str> {
+        self.prose().filter(|line| line.starts_with('#'))
+    }
+
+    /// Returns the first paragraph after the title, joined into one line.
+    pub(crate) fn opening_paragraph(&self) -> String {
+        let lines = self.prose().skip_while(|line| line.is_empty() || line.starts_with('#'));
+        lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the link anchor of each heading, derived as GitHub does.
     pub(crate) fn anchors(&self) -> Vec<String> {
-        let headings = self.prose().filter(|line| line.starts_with('#'));
         let anchor = |heading: &str| {
             let kept = heading.trim_start_matches('#').trim().to_lowercase();
             let kept = kept.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
             kept.map(|c| if c == ' ' { '-' } else { c }).collect()
         };
-        headings.map(anchor).collect()
+        self.headings().map(anchor).collect()
     }
 }

@@ -1,7 +1,7 @@
-//! What a reader does who pastes the blocks of a page into a shell, from top to bottom: in a folder of its own, with servers
-//! on ports of its own.
+//! Runs the code blocks of a page as a reader would paste them into a shell. Each page gets its own temporary
+//! folder and its own ports.
 //!
-//! Called by the tests of the documents. It must never know what a page is about.
+//! The documentation tests call this module. It has no special cases for individual pages.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,16 +17,19 @@ use tempfile::TempDir;
 
 use super::page::{Block, root};
 
-/// Ports as the pages have them. Here they are neighbours, in the order that `deploy/local-cluster` gives them from
-/// MAGNETAR_PORT_BASE on; 0 stands for what no page names.
-const PORTS: [u16; 17] =
-    [2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005, 9092];
-/// For all commands of a block, on a busy machine.
-const SECONDS_MAX: &str = "120";
-/// How the pages call the program for who has a checkout only.
+/// The port numbers that the pages use. A session replaces each with its first free port plus the index in
+/// this array. The order starts with that in which `deploy/local-cluster` assigns ports from
+/// `MAGNETAR_PORT_BASE`; 0 is a port that no page mentions.
+const PORTS: [u16; 19] = [
+    2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005, 9092, 6651,
+    8443,
+];
+/// Timeout for the commands of one block, long enough for a busy machine.
+const TIMEOUT_SECONDS: &str = "120";
+/// The command with which the pages run the program from a checkout. A session runs the built binary instead.
 const FROM_SOURCE: &str = "cargo run --release -p magnetar --";
 
-/// Ends what the page has started when dropped.
+/// The folder, ports and servers of one page. Dropping the session stops the servers that the page started.
 pub(crate) struct Session {
     folder: TempDir,
     first_port: u16,
@@ -34,7 +37,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// In a folder that looks like a checkout, with the programs in PATH.
+    /// Creates a session in a temporary folder that has the checkout's `deploy/`, with `magnetar` and `etcd`
+    /// in `PATH`.
     pub(crate) fn new() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         fs::create_dir(folder.path().join("bin"))?;
@@ -46,37 +50,37 @@ impl Session {
         Ok(Self { folder, first_port: free_block(u16::try_from(PORTS.len())?)?, servers: Vec::new() })
     }
 
-    /// Runs a block; an error tells what failed, or what it should have printed.
+    /// Runs a block. Returns an error if a command fails or an expected line is missing from the output.
     pub(crate) fn run(&mut self, block: &Block) -> Result<()> {
-        let code = self.here(&block.code).replace(FROM_SOURCE, "magnetar");
+        let code = self.with_session_ports(&block.code).replace(FROM_SOURCE, "magnetar");
         let printed = match block.language.as_str() {
             "python" => self.python(&code)?,
             _ => self.shell(&code)?,
         };
         let mut left = printed.lines();
-        for wanted in &block.printed {
-            let wanted = self.here(wanted);
+        for expected in &block.printed {
+            let expected = self.with_session_ports(expected);
             ensure!(
-                left.any(|line| is_like(&wanted, line)),
-                "'{wanted}' is not in what it prints:\n{printed}"
+                left.any(|line| line_matches(&expected, line)),
+                "the expected line '{expected}' is missing from the output:\n{printed}"
             );
         }
         Ok(())
     }
 
-    /// With ports that are free here.
-    fn here(&self, text: &str) -> String {
-        let port = Regex::new("(:|port )([0-9]{4})\\b").expect("a pattern");
+    /// Returns `text` with each port in [`PORTS`] replaced by this session's port.
+    fn with_session_ports(&self, text: &str) -> String {
+        let port = Regex::new("(:|port )([0-9]{4})\\b").expect("the port pattern is valid");
         let replace = |found: &Captures| {
-            let place = PORTS.iter().position(|port| port.to_string() == found[2]);
-            let port = place.map_or(found[2].to_owned(), |place| self.port(place).to_string());
+            let index = PORTS.iter().position(|port| port.to_string() == found[2]);
+            let port = index.map_or(found[2].to_owned(), |index| self.port(index).to_string());
             format!("{}{port}", &found[1])
         };
         port.replace_all(text, replace).into_owned()
     }
 
-    fn port(&self, place: usize) -> u16 {
-        self.first_port + u16::try_from(place).expect("few ports")
+    fn port(&self, index: usize) -> u16 {
+        self.first_port + u16::try_from(index).expect("a port index fits in u16")
     }
 
     fn environment(&self) -> Vec<String> {
@@ -87,12 +91,15 @@ impl Session {
             format!("MAGNETAR_PORT_BASE={}", self.first_port),
             format!("MAGNETAR_STANDALONE_BROKER_PORT={broker}"),
             format!("MAGNETAR_STANDALONE_HTTP_PORT={http}"),
+            format!("MAGNETAR_STANDALONE_BROKER_TLS_PORT={}", self.port(17)),
+            format!("MAGNETAR_STANDALONE_HTTPS_PORT={}", self.port(18)),
             format!("MAGNETAR_CLIENT_SERVICE_URL=pulsar://127.0.0.1:{broker}"),
             format!("MAGNETAR_ADMIN_URL=http://127.0.0.1:{http}"),
         ]
     }
 
-    /// Commands up to a server, the server, and so on: a reader has a terminal for each.
+    /// Runs a shell block and returns its output. A line that starts a server runs in the background, as if
+    /// in another terminal.
     fn shell(&mut self, code: &str) -> Result<String> {
         let (mut printed, mut commands) = (String::new(), String::new());
         for line in code.lines() {
@@ -109,7 +116,7 @@ impl Session {
 
     fn commands(&self, commands: &str) -> Result<String> {
         self.output(Command::new("timeout").args([
-            SECONDS_MAX,
+            TIMEOUT_SECONDS,
             "sh",
             "-euc",
             &format!("exec 2>&1\n{commands}"),
@@ -118,7 +125,7 @@ impl Session {
 
     fn python(&self, code: &str) -> Result<String> {
         let python = std::env::var_os("MAGNETAR_PYTHON").unwrap_or_else(|| "python3".into());
-        self.output(Command::new("timeout").arg(SECONDS_MAX).arg(python).args(["-c", code]))
+        self.output(Command::new("timeout").arg(TIMEOUT_SECONDS).arg(python).args(["-c", code]))
     }
 
     fn output(&self, command: &mut Command) -> Result<String> {
@@ -131,7 +138,7 @@ impl Session {
         Ok(printed)
     }
 
-    /// Gives its ready line.
+    /// Starts the server of a command line and returns its ready line.
     fn serve(&mut self, line: &str) -> Result<String> {
         let folder = self.folder.path().display().to_string();
         let environment = self.environment();
@@ -139,10 +146,10 @@ impl Session {
             ["-C", &folder].into_iter().chain(environment.iter().map(String::as_str)).collect();
         let words: Vec<_> = line.split_whitespace().skip(1).collect();
         let role = Role::start_at(&Site::local_with(&variables), &words)?;
-        let told = ["id", "broker", "bookie", "http"]
+        let fields = ["id", "broker", "bookie", "http"]
             .iter()
             .filter_map(|name| role.told(name).map(|value| format!(" {name}={value}")));
-        let ready = format!("magnetar {} ready{}\n", words[0], told.collect::<String>());
+        let ready = format!("magnetar {} ready{}\n", words[0], fields.collect::<String>());
         self.servers.push(role);
         Ok(ready)
     }
@@ -150,14 +157,14 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // A page that failed half-way has not come to its last line.
+        // A page that failed partway has not run its own command to stop the cluster.
         if self.folder.path().join("cluster").exists() {
             let _ = self.commands("deploy/local-cluster stop ./cluster");
         }
     }
 }
 
-/// Whether a line starts a role, which would keep the reader's terminal.
+/// Returns whether a command line starts a server, which stays in the foreground.
 fn is_server(line: &str) -> bool {
     let words: Vec<_> = line.split_whitespace().take(3).collect();
     match words[..] {
@@ -167,26 +174,27 @@ fn is_server(line: &str) -> bool {
     }
 }
 
-/// Whether the words of `wanted` are in the line; `…` is anything.
-fn is_like(wanted: &str, line: &str) -> bool {
+/// Returns whether `line` contains `expected`, ignoring the amount of whitespace. `…` matches any text.
+fn line_matches(expected: &str, line: &str) -> bool {
     let spaced = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let line = spaced(line);
     let mut rest = line.as_str();
-    wanted.split('…').map(spaced).all(|part| {
+    expected.split('…').map(spaced).all(|part| {
         let found = rest.split_once(&part);
         rest = found.map_or(rest, |(_, behind)| behind);
         found.is_some()
     })
 }
 
-/// What a page needs that this machine does not have.
-pub(crate) fn missing(blocks: &[Block]) -> Option<&'static str> {
+/// Returns a program that the blocks need and that is not installed, if there is one.
+pub(crate) fn missing_program(blocks: &[Block]) -> Option<&'static str> {
     let uses = |what: &str| blocks.iter().any(|block| block.is_run && block.code.contains(what));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has = |program: &str| std::env::split_paths(&path).any(|dir: PathBuf| dir.join(program).is_file());
     match () {
         () if uses("deploy/local-cluster") && etcd::program().is_err() => Some("etcd"),
         () if uses("curl ") && !has("curl") => Some("curl"),
+        () if uses("openssl ") && !has("openssl") => Some("openssl"),
         () => None,
     }
 }

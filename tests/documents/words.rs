@@ -1,6 +1,5 @@
-//! Whether commands that no test runs could be run: their sub-commands, flags, test targets and files are there.
-//!
-//! Called by the tests of the documents.
+//! Checks the commands that the tests do not run: their subcommands, flags, test targets and files must
+//! exist.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +9,7 @@ use magnetar_tests::process::binary;
 
 use super::page::{Block, root};
 
-/// The commands of a block, each of which may go on over several lines.
+/// Checks each command of a block. A backslash continues a command on the next line.
 pub(crate) fn check_block(block: &Block) -> Result<()> {
     block.code.replace("\\\n", " ").lines().try_for_each(|line| {
         let words: Vec<_> = line.split_whitespace().collect();
@@ -18,7 +17,8 @@ pub(crate) fn check_block(block: &Block) -> Result<()> {
     })
 }
 
-/// A command, or whatever else stands between quotes in a sentence.
+/// Checks the words of one command or inline code span. If they are not a known command, only their paths are
+/// checked.
 pub(crate) fn check(words: &[&str]) -> Result<()> {
     check_files(words)?;
     match words {
@@ -31,7 +31,7 @@ pub(crate) fn check(words: &[&str]) -> Result<()> {
     }
 }
 
-/// A filter for test names must begin with the name of a suite. A word in capitals is a placeholder.
+/// Checks that a test name filter begins with the name of a suite. A word in capitals is a placeholder.
 fn check_filter(filter: &str) -> Result<()> {
     let suite = filter.split("::").next().unwrap_or(filter);
     let exists = |folder: &str| root().join(folder).join(suite).is_dir();
@@ -40,7 +40,8 @@ fn check_filter(filter: &str) -> Result<()> {
     Ok(())
 }
 
-/// `--help` at the end is answered only if everything before it is known.
+/// Checks a `magnetar` command by appending `--help`, which succeeds only if all preceding arguments are
+/// valid.
 fn check_magnetar(words: &[&str]) -> Result<()> {
     let output = Command::new(binary()).args(words).arg("--help").output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -53,7 +54,10 @@ fn check_cargo(words: &[&str]) -> Result<()> {
     let mut target = "";
     for pair in own.windows(2).filter(|pair| ["--test", "--bin"].contains(&pair[0])) {
         target = pair[1];
-        ensure!(manifest.contains(&format!("name = \"{target}\"")), "no target {target}");
+        ensure!(
+            manifest.contains(&format!("name = \"{target}\"")),
+            "tests/Cargo.toml has no target {target}"
+        );
     }
     match program {
         ["--", part, flags @ ..] if target == "bench" => check_bench(part, flags),
@@ -61,23 +65,24 @@ fn check_cargo(words: &[&str]) -> Result<()> {
     }
 }
 
-/// Its parts tell their flags as an error.
+/// Checks a `bench` subcommand and its flags against the usage text that it prints to standard error.
 fn check_bench(part: &str, flags: &[&str]) -> Result<()> {
     let output = Command::new(env!("CARGO_BIN_EXE_bench")).args([part, "--help"]).output()?;
     let usage = String::from_utf8_lossy(&output.stderr);
-    ensure!(usage.contains(&format!("usage: bench {part}")), "bench has no part {part}");
+    ensure!(usage.contains(&format!("usage: bench {part}")), "bench has no subcommand {part}");
     let mut names = flags.iter().filter(|flag| flag.parse::<u64>().is_err());
-    ensure!(names.all(|flag| usage.contains(flag)), "bench {part} takes no such flags: {usage}");
+    ensure!(names.all(|flag| usage.contains(flag)), "bench {part} does not accept one of the flags: {usage}");
     Ok(())
 }
 
-/// Whatever looks like a path into the checkout: it begins with one of its folders, but for that of what is built.
+/// Checks that each path into the checkout exists. A word is such a path if it begins with a top-level folder
+/// other than `target`.
 fn check_files(words: &[&str]) -> Result<()> {
     let is_folder =
         |name: &str| name != "target" && name.starts_with(char::is_alphabetic) && root().join(name).is_dir();
     let is_ours = |word: &&&str| word.split_once('/').is_some_and(|(first, _)| is_folder(first));
     for word in words.iter().filter(is_ours) {
-        ensure!(root().join(word).exists(), "there is no {word}");
+        ensure!(root().join(word).exists(), "the path {word} does not exist");
     }
     Ok(())
 }
