@@ -2,7 +2,8 @@
 
 const SCHEMAS: [&str; 2] = ["../schema/pulsar.proto", "../schema/managed_ledger.proto"];
 
-/// Bodies so large, and so rare, that every other command would pay for them with a bigger enum.
+/// The commands that are boxed. They are large and rare, and would otherwise increase the size of the enum
+/// for every command.
 const BOXED: [&str; 10] = [
     "connect",
     "subscribe",

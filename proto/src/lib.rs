@@ -1,11 +1,12 @@
-//! Wire and record formats of Apache Pulsar, Kafka and BookKeeper, as sans-IO codecs: bytes in, typed values out, and back.
+//! Provides sans-IO codecs for the wire and storage formats of Apache Pulsar, Kafka and BookKeeper.
 //!
-//! Each protocol has a crate of its own, so that the bookie does not wait for Kafka's generated code to compile. This crate
-//! re-exports them. A codec must never know about sockets, files, clocks, tasks or any state of a broker or bookie. A decoded
-//! value is well-formed, not necessarily true.
+//! Each protocol has its own crate, so that building the bookie does not wait for Kafka's generated code;
+//! this crate re-exports them. A codec must never use sockets, files, clocks, tasks or any state of a broker
+//! or bookie. A decoded value is well-formed, but its content is not otherwise validated.
 //!
-//! Two rules hold for all decoders: whatever the bytes are the result is a value or an error, never a panic, and no length
-//! field makes them allocate more than the caller's limit. Payloads are never copied: they come out as slices of the buffer.
+//! Every decoder returns a value or an error for any input and never panics. No length field can make a
+//! decoder allocate more than the caller's limit. Decoders never copy payloads, which are returned as slices
+//! of the input buffer.
 #![warn(missing_docs)]
 
 pub use bytes;

@@ -1,33 +1,33 @@
-//! Reports copies that were read and were damaged. The reader gets another copy; the report is for the
-//! operator.
+//! Records the corrupt replicas that reads encounter, so that an operator can see them. The read itself
+//! continues with another replica.
 
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 
-/// Reports kept; older ones are only counted.
+/// Maximum number of corrupt replicas that are listed individually. Older ones only count toward the total.
 const RECENT_MAX: usize = 128;
 
-/// A copy of an entry whose digest, ledger or entry id is wrong.
+/// A replica of an entry that failed verification: its digest, ledger id or entry id is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadReplica {
-    /// The ledger.
+    /// The ledger that the entry belongs to.
     pub ledger: LedgerId,
-    /// The entry; `None` when the bookie's newest one was asked for.
+    /// The requested entry, or `None` if the read requested the bookie's newest entry.
     pub entry: Option<EntryId>,
-    /// Who gave it.
+    /// The bookie that returned the corrupt replica.
     pub bookie: BookieId,
-    /// What is wrong with it.
+    /// The reason why verification failed.
     pub reason: String,
 }
 
-/// What a client has met since it exists.
+/// A summary of the corrupt replicas that a client has read since it was created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BadReplicaReport {
-    /// How often. The same copy counts each time that it is read.
+    /// Number of reads that returned a corrupt replica. A replica is counted each time it is read.
     pub total: u64,
-    /// The latest ones, the newest last, each copy once.
+    /// The most recently read corrupt replicas, oldest first and without duplicates.
     pub recent: Vec<BadReplica>,
 }
 
@@ -43,10 +43,10 @@ struct State {
 }
 
 impl BadReplicas {
-    /// A reader met this.
+    /// Logs a corrupt replica and adds it to the report.
     pub(crate) fn report(&self, bad: BadReplica) {
         let BadReplica { ledger, entry, bookie, reason } = &bad;
-        tracing::warn!(%ledger, ?entry, %bookie, reason, "a replica is corrupt; asking the next");
+        tracing::warn!(%ledger, ?entry, %bookie, reason, "a bookie returned a corrupt replica of an entry; falling back to the other replicas");
         let mut state = self.state();
         state.total += 1;
         state.recent.retain(|known| (known.ledger, known.entry, &known.bookie) != (*ledger, *entry, bookie));

@@ -1,4 +1,4 @@
-//! Creating, opening, recovering and deleting ledgers.
+//! Provides the client that creates, opens, recovers and deletes ledgers.
 
 use crate::bad_replicas::{BadReplica, BadReplicaReport, BadReplicas};
 use crate::config::ClientConfig;
@@ -26,22 +26,22 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Options of a new ledger. E >= Qw >= Qa >= 1, at most 64.
+/// The options for a new ledger. The sizes must satisfy 64 >= ensemble >= write quorum >= ack quorum >= 1.
 #[derive(Clone, Debug)]
 pub struct LedgerOptions {
-    /// Bookies of the ledger (E).
+    /// The ensemble size (E): the number of bookies that the ledger is striped across.
     pub ensemble: u32,
-    /// Copies of an entry (Qw).
+    /// The write quorum (Qw): the number of bookies that each entry is written to.
     pub write_quorum: u32,
-    /// Copies that must be durable before an entry is acknowledged (Qa).
+    /// The ack quorum (Qa): the number of bookies that must store an entry durably before it is acknowledged.
     pub ack_quorum: u32,
-    /// From which the master key is derived; Pulsar's is empty.
+    /// The password from which the ledger's master key is derived. Pulsar uses an empty password.
     pub password: Bytes,
-    /// The application's own facts, kept in the ledger's metadata.
+    /// Application-defined properties, which are stored in the ledger's metadata.
     pub custom: BTreeMap<String, Bytes>,
 }
 
-/// The way to all ledgers of a cluster. Cheap to clone; clones share connections.
+/// A client for all ledgers of a cluster. Cloning is cheap, and clones share their bookie connections.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -61,7 +61,8 @@ struct Shared {
 }
 
 impl Client {
-    /// Follows the registered bookies and connects to them as needed. Must be called within a tokio runtime.
+    /// Creates a client that watches the bookie registrations and connects to bookies on demand. Must be
+    /// called within a tokio runtime.
     #[magnetar_common::boxed]
     pub async fn new(
         metadata: SharedMetadata,
@@ -93,27 +94,30 @@ impl Client {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Creates an open ledger on `ensemble` writable bookies, chosen by [`placement`](crate::placement). Its record is durable
-    /// when this returns; cancelled half-way it may leave an empty ledger behind.
+    /// Creates an open ledger on `ensemble` writable bookies, which [`placement`](crate::placement) chooses.
+    /// The ledger's metadata is durable when this returns. Cancelling the call may leave an empty ledger
+    /// behind.
     pub async fn create(&self, options: LedgerOptions) -> Result<Writer, LedgerError> {
         loop {
             let id = self.new_id().await?;
             if let Some(writer) = self.create_as(id, options.clone()).await? {
                 return Ok(writer);
             }
-            tracing::warn!(ledger = %id, "there may be a ledger of this id already; taking another id");
+            tracing::warn!(ledger = %id, "the ledger id may already be in use; retrying with a new id");
         }
     }
 
-    /// An id for [`Self::create_as`] that no other ledger has, or had before the metadata store was restored
-    /// from a backup: no bookie that answers knows it.
+    /// Allocates an unused ledger id for [`Self::create_as`]. The bookies are checked too, because a metadata
+    /// store that was restored from a backup can repeat ids: no bookie that responds has a ledger with the
+    /// returned id.
     #[magnetar_common::boxed]
     pub async fn new_id(&self) -> Result<LedgerId, LedgerError> {
         reused_ids::new_id(self).await
     }
 
-    /// As [`Self::create`], with an id of [`Self::new_id`]: a caller that has recorded the id first finds the
-    /// ledger after a crash. `None`: the id is taken, or it cannot be told whether it is.
+    /// Creates a ledger like [`Self::create`], but with an id from [`Self::new_id`]. A caller that stores the
+    /// id first can find the ledger again after a crash. Returns `None` if the id is in use or cannot be
+    /// shown to be unused.
     #[magnetar_common::boxed]
     pub async fn create_as(
         &self,
@@ -131,8 +135,9 @@ impl Client {
         }
     }
 
-    /// Opens a ledger for reading without disturbing its writer. Of a ledger that is not closed, the entries up to the last
-    /// add confirmed that its bookies know of now may be read; the writer may be a few entries ahead.
+    /// Opens a ledger for reading without fencing its writer. If the ledger is not closed, the reader ends at
+    /// the last add confirmed (LAC) that the bookies currently report, which may be a few entries behind the
+    /// writer.
     #[magnetar_common::boxed]
     pub async fn open(&self, id: LedgerId, password: &[u8]) -> Result<Reader, LedgerError> {
         let record = metadata::read(self.metadata_store(), id).await?.metadata;
@@ -147,9 +152,9 @@ impl Client {
         Ok(reader)
     }
 
-    /// Takes a ledger over: fences its writer, finds its end, makes every entry up to there durable on Qa bookies, and
-    /// closes it. Idempotent, and safe when several do it at once: all get the same end. On an error the ledger stays as
-    /// it is, to be recovered later.
+    /// Recovers a ledger: fences its writer, finds its last entry, makes every entry up to that one durable
+    /// on an ack quorum, and closes the ledger. The call is idempotent, and concurrent recoveries all get the
+    /// same last entry. After an error the ledger is not closed, and recovery can be retried.
     #[magnetar_common::boxed]
     pub async fn recover(&self, id: LedgerId, password: &[u8]) -> Result<Reader, LedgerError> {
         let versioned = metadata::read(self.metadata_store(), id).await?;
@@ -158,8 +163,8 @@ impl Client {
         Reader::of_record(self.clone(), id, closed)
     }
 
-    /// Removes a ledger's record; bookies drop its entries later by themselves. A missing ledger is
-    /// [`LedgerError::NoSuchLedger`].
+    /// Deletes a ledger's metadata. The bookies garbage-collect its entries later. Returns
+    /// [`LedgerError::NoSuchLedger`] if the ledger does not exist.
     pub async fn delete(&self, id: LedgerId) -> Result<(), LedgerError> {
         match self.metadata_store().delete(&ledger_path(id), Expect::Any).await {
             Err(MetadataError::NotFound { .. }) => Err(LedgerError::NoSuchLedger(id)),
@@ -167,24 +172,26 @@ impl Client {
         }
     }
 
-    /// A ledger's record.
+    /// Reads a ledger's metadata from the metadata store.
     pub async fn metadata(&self, id: LedgerId) -> Result<LedgerMetadata, LedgerError> {
         Ok(metadata::read(self.metadata_store(), id).await?.metadata)
     }
 
-    /// Whether every bookie says that it knows no such ledger. That is so for a ledger that was deleted after
-    /// the backup to which the metadata store was restored: its record is back, its entries are gone. False
-    /// if a bookie is away or has lost data.
+    /// Returns whether every bookie reports that it does not have the ledger. This happens when the metadata
+    /// store is restored from a backup that predates the ledger's deletion: the metadata is back, but the
+    /// entries are gone. Returns false if any bookie is unavailable or has lost data.
     pub async fn is_gone(&self, id: LedgerId) -> Result<bool, LedgerError> {
         reused_ids::is_gone(self, id).await
     }
 
-    /// Damaged copies that this client has met. Readers got another copy, or an error.
+    /// Returns the corrupt replicas that this client has read. Each of those reads fell back to another
+    /// replica or failed.
     pub fn bad_replicas(&self) -> BadReplicaReport {
         self.shared.bad_replicas.told()
     }
 
-    /// Asks the bookie at `host:port` for its disks. `None`: it does not answer, or does not tell. Cancel-safe.
+    /// Queries the disk space of the bookie at `host:port`. Returns `None` if the bookie does not respond or
+    /// does not report its space. Cancel-safe.
     pub async fn disk_space(&self, address: &str) -> Option<DiskSpace> {
         info::disk_space(self.pool().context(), address).await.ok()
     }
@@ -238,7 +245,7 @@ fn check_password(id: LedgerId, record: &LedgerMetadata, password: &[u8]) -> Res
     if record.password.as_ref() == password { Ok(()) } else { Err(LedgerError::Unauthorized(id)) }
 }
 
-/// The quorums of a record, which decoding has checked.
+/// Returns the quorum sizes from a ledger's metadata, or a `DamagedMetadata` error if they are out of range.
 pub(crate) fn quorum_of(id: LedgerId, record: &LedgerMetadata) -> Result<Quorum, LedgerError> {
     Quorum::new(record.ensemble_size, record.write_quorum, record.ack_quorum)
         .map_err(|error| LedgerError::DamagedMetadata { ledger: id, reason: error.to_string() })

@@ -1,29 +1,30 @@
-//! Settings of the client.
+//! Defines the ledger client's configuration.
 
 use crate::placement::PlacementPolicy;
 use crate::protocol::slow_bookies::SlowConfig;
 use magnetar_common::net::tls::TlsClientConfig;
 use std::time::Duration;
 
-/// Settings of a [`Client`](crate::Client).
+/// The configuration of a [`Client`](crate::Client).
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// How copies are placed.
+    /// The policy for choosing the bookies of a ledger.
     pub placement: PlacementPolicy,
-    /// How long [`Client::create`](crate::Client::create) waits for enough bookies to register. Default 5 s: a cluster's
-    /// parts start together.
+    /// Maximum time that [`Client::create`](crate::Client::create) waits for enough bookies to register. The
+    /// default of 5 s allows brokers and bookies to start at the same time.
     pub registration_wait: Duration,
-    /// Payload bytes of one ledger that may wait to be acknowledged; then appending is refused until some are. Default
-    /// 64 MiB: far more than a healthy ensemble has under way, so that a caller with a smaller budget of its own never meets
-    /// it.
+    /// Maximum unacknowledged payload bytes per ledger. Further appends are rejected until some entries are
+    /// acknowledged. The default of 64 MiB is far more than a healthy ensemble has in flight, so a caller
+    /// with a smaller limit of its own never reaches it.
     pub ledger_bytes_max: usize,
-    /// Bytes that a bookie may lag behind what the others have acknowledged, over all ledgers. Beyond it its
-    /// adds fail, and the ledgers choose another bookie. Default 64 MiB. Bounds the memory for each bookie
-    /// that hangs.
+    /// Maximum bytes by which one bookie may lag behind the ack quorum, summed over all ledgers. Beyond this
+    /// limit, adds to that bookie fail and the ledgers replace it. This bounds the memory that an
+    /// unresponsive bookie can hold. Default 64 MiB.
     pub lag_bytes_max: usize,
-    /// When a bookie counts as slow.
+    /// The thresholds for detecting and quarantining slow bookies.
     pub slow: SlowConfig,
-    /// TLS towards the bookies. Set: a bookie that offers none is not spoken to. Default: none.
+    /// The TLS settings for connections to bookies. If set, the client does not use a bookie that does not
+    /// support TLS. Default: no TLS.
     pub tls: Option<TlsClientConfig>,
 }
 

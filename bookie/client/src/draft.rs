@@ -1,5 +1,5 @@
-//! Ledgers that are created by the caller's own transaction, together with the record that names them. So
-//! there is never a ledger that no record names.
+//! Lets a caller create a ledger in its own metadata transaction, together with the record that refers to the
+//! ledger. A crash therefore cannot leave an orphaned ledger.
 
 use crate::client::{Client, LedgerOptions};
 use crate::error::LedgerError;
@@ -15,34 +15,36 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
 use std::collections::BTreeMap;
 
-/// A ledger to be created. It exists once [`put`](Self::put) is applied.
+/// A ledger that is prepared but not yet created. The ledger exists once the operation from
+/// [`put`](Self::put) is applied.
 pub struct Draft {
     id: LedgerId,
     quorum: Quorum,
     record: LedgerMetadata,
-    /// Bookies were asked, and know no other ledger of this id.
+    /// Whether the bookies were checked and have no other ledger with this id.
     is_new: bool,
 }
 
 impl Draft {
-    /// The ledger.
+    /// Returns the id of the ledger.
     pub fn id(&self) -> LedgerId {
         self.id
     }
 
-    /// Creates the ledger. A conflict on its key means that the id is taken, or may be.
+    /// Returns the metadata operation that creates the ledger. A conflict on its key means that the id is, or
+    /// may be, already in use.
     pub fn put(&self) -> Op {
         let (key, value) = (ledger_path(self.id), self.record.encode());
-        // No key has version 0: without the answers of the bookies the ledger is never created.
+        // No key has version 0, so the operation always fails if the id was not checked with the bookies.
         let expect = if self.is_new { Expect::Missing } else { Expect::Version(Version(0)) };
         Op::Put { key, value, expect, lease: None }
     }
 }
 
 impl Client {
-    /// A draft with an id of [`new_id`](Self::new_id), on `ensemble` writable bookies that know no other
-    /// ledger of that id. Does not wait for more bookies. With any other id this only checks whether there
-    /// are enough bookies: [`Draft::put`] is always refused then.
+    /// Prepares a ledger with an id from [`new_id`](Self::new_id), on `ensemble` writable bookies that have
+    /// no other ledger with that id. Does not wait for more bookies to register. With any other id, this only
+    /// checks that there are enough bookies, and [`Draft::put`] is always rejected.
     pub fn draft(&self, id: LedgerId, options: LedgerOptions) -> Result<Draft, LedgerError> {
         let invalid = |error: &dyn std::fmt::Display| MetadataError::Unavailable(error.to_string());
         let quorum = Quorum::new(options.ensemble, options.write_quorum, options.ack_quorum)
@@ -65,15 +67,16 @@ impl Client {
         Ok(Draft { id, quorum, record, is_new: fit.is_some() })
     }
 
-    /// The writer of a ledger that was created: a transaction with [`Draft::put`] was applied, and gave its
-    /// key this version.
+    /// Returns the writer of a ledger that the caller created by applying [`Draft::put`]. `version` is the
+    /// version that the transaction returned for the ledger's key.
     pub fn begin(&self, draft: Draft, version: Version) -> Writer {
         self.reused_ids().forget(draft.id);
         let current = Versioned { metadata: draft.record, version };
         Writer::new(self.clone(), draft.id, draft.quorum, current)
     }
 
-    /// Removes a ledger's record, as [`delete`](Self::delete) does. A missing ledger is [`MetadataError::NotFound`].
+    /// Returns the metadata operation that deletes a ledger, like [`delete`](Self::delete). The operation
+    /// fails with [`MetadataError::NotFound`] if the ledger does not exist.
     pub fn deletion(id: LedgerId) -> Op {
         Op::Delete { key: ledger_path(id), expect: Expect::Any }
     }

@@ -1,4 +1,4 @@
-//! Ensemble changes: replaces failed bookies of a ledger that is being written.
+//! Performs ensemble changes, which replace the failed bookies of a ledger that is being written.
 
 use crate::client::Client;
 use crate::error::LedgerError;
@@ -13,45 +13,49 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Between attempts while the metadata store does not answer.
+/// Delay between retries while the metadata store is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// A metadata store that takes longer to answer a read counts as silent. Nothing is acknowledged while
-/// waiting for it; a wrong guess leaves the ledger a bookie short for a second.
+/// Timeout for the read that checks whether the metadata store is available before an optional ensemble
+/// change. It is short because acknowledgements can stall during the wait. A spurious timeout only delays the
+/// bookie's replacement by a second.
 const SILENCE: Duration = Duration::from_millis(200);
 
-/// Pause between checks whether the store answers again, after a change was postponed.
+/// Interval between checks of whether the metadata store is available again, after an ensemble change was
+/// postponed.
 const POSTPONED: Duration = Duration::from_secs(1);
 
-/// How an ensemble change ended.
+/// The outcome of an ensemble change.
 pub(crate) enum Change {
-    /// It is recorded: `slots` have other bookies now.
+    /// The new ensemble is stored in the ledger's metadata. `slots` are the ensemble positions whose bookie
+    /// was replaced.
     Made { current: Versioned, slots: Slots },
-    /// There is no bookie to choose. Nothing has been written.
+    /// No replacement bookie is available. The metadata was not changed.
     NoReplacement,
-    /// The metadata store is silent, and the ledger can go on as it is. Nothing has been written.
+    /// The metadata store is unavailable, and the writer can continue with its current ensemble. The metadata
+    /// was not changed.
     Postponed,
-    /// The ledger is no longer ours to change.
+    /// Another client has recovered, changed or deleted the ledger, so this writer must stop.
     TakenOver,
 }
 
-/// Set while a change waits for the metadata store.
+/// A shared flag that is set while an ensemble change is blocked on the metadata store.
 pub(crate) type AwaitsMetadata = Arc<AtomicBool>;
 
-/// The change to be made.
+/// The parameters of one ensemble change.
 pub(crate) struct Request {
     pub(crate) id: LedgerId,
     pub(crate) first_entry: EntryId,
     pub(crate) failed: Slots,
-    /// The ledger cannot go on without.
+    /// Whether the writer cannot reach its ack quorum without this change.
     pub(crate) required: bool,
 }
 
-/// Replaces the bookies in the failed slots, from `first_entry` on, by compare-and-set: only while the ledger
-/// is open and the failed bookies are still in their slots.
+/// Replaces the bookies in the failed slots, starting at `first_entry`. The metadata is updated by
+/// compare-and-set, and only while the ledger is open and the failed bookies are still in their slots.
 ///
-/// A change that is not required is not begun while the metadata store is silent. But once the write was
-/// tried, its outcome must be known before this returns. If the change were recorded and the writer went on
-/// with the old bookies, it would acknowledge entries that a new reader does not find.
+/// An optional change is postponed while the metadata store is unavailable. Once the write has been
+/// attempted, however, this function retries until the outcome is known. If the change were stored while the
+/// writer continued with the old bookies, the writer would acknowledge entries that a new reader cannot find.
 pub(crate) async fn change(
     client: Client,
     mut current: Versioned,
@@ -79,7 +83,8 @@ pub(crate) async fn change(
         match answered_soon(&client, id).await {
             Some(Ok(read)) => current = read,
             None | Some(Err(LedgerError::Metadata(_))) => {
-                tracing::warn!(ledger = %id, "the metadata store is silent; going on without the failed bookies");
+                tracing::warn!(ledger = %id, "the metadata store is unavailable; postponing the ensemble change and continuing \
+                     without the failed bookies");
                 return Change::Postponed;
             }
             Some(Err(_)) => return Change::TakenOver,
@@ -96,10 +101,11 @@ pub(crate) async fn change(
                 return Change::Made { current, slots };
             }
             Err(LedgerError::Metadata(error)) => {
-                tracing::warn!(ledger = %id, %error, "cannot record another ensemble; trying again");
+                tracing::warn!(ledger = %id, %error, "could not store the ledger's new ensemble; retrying");
             }
             Err(error) => {
-                tracing::warn!(ledger = %id, %error, "the ledger is not ours any more");
+                tracing::warn!(ledger = %id, %error, "could not change the ensemble because the ledger was taken over or its metadata is \
+                     unusable; the writer stops");
                 return Change::TakenOver;
             }
         }
@@ -115,8 +121,8 @@ pub(crate) async fn change(
     }
 }
 
-/// Resolves when the metadata store answers again, or says that the ledger is gone: then a change that was put off is worth
-/// another try.
+/// Waits until the metadata store responds to a read of the ledger again, even with "not found". The caller
+/// then retries the postponed ensemble change.
 pub(crate) async fn answers_again(client: Client, id: LedgerId) {
     loop {
         client.env().clock.sleep(POSTPONED).await;
@@ -126,7 +132,7 @@ pub(crate) async fn answers_again(client: Client, id: LedgerId) {
     }
 }
 
-/// The record, unless it takes too long.
+/// Reads the ledger's metadata. Returns `None` if the read times out.
 async fn answered_soon(client: &Client, id: LedgerId) -> Option<Result<Versioned, LedgerError>> {
     tokio::select! {
         read = metadata::read(client.metadata_store(), id) => Some(read),

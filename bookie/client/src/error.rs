@@ -1,96 +1,99 @@
-//! Errors of ledger operations: one variant for each way in which a caller reacts.
+//! Defines the errors of ledger operations. There is one variant for each way in which a caller should react.
 
 use crate::placement::PlacementError;
 use bytes::Bytes;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-/// Why a ledger operation failed.
+/// An error from a ledger operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LedgerError {
-    /// A newer owner has taken the ledger over: stop writing, and open the topic anew.
+    /// A newer owner has fenced the ledger. The caller must stop writing and reopen the topic.
     #[error("ledger {0} has been fenced by a newer owner")]
     Fenced(LedgerId),
-    /// Too few bookies answer. Writing: open a new ledger. Reading or recovering: try again later.
+    /// Too few bookies responded. A writer should create a new ledger; a read or a recovery should be retried
+    /// later.
     #[error(
-        "ledger {ledger}: too few bookies answer ({reason}); check that the bookies run, and that none is read-only because \
-         its disk is full"
+        "ledger {ledger}: not enough bookies are available ({reason}); check that the bookies are running \
+         and that none is read-only because its disk is full"
     )]
     NotEnoughBookies {
-        /// The ledger.
+        /// The affected ledger.
         ledger: LedgerId,
-        /// What was missing.
+        /// A description of the step that failed.
         reason: String,
     },
-    /// There are fewer writable bookies that answer than a new ledger needs.
+    /// Fewer writable bookies are available than the ensemble size of a new ledger.
     #[error(
-        "a new ledger needs {needed} writable bookies and there are {found} that answer; start more, or lower the ensemble size"
+        "a new ledger needs {needed} writable bookies, but the number available is {found}; start more \
+         bookies or lower the ensemble size (--ensemble or the namespace's persistence policy)"
     )]
     TooFewRegistered {
-        /// The ensemble size asked for.
+        /// The requested ensemble size.
         needed: usize,
-        /// Writable bookies that have said that they know no other ledger of that id.
+        /// Number of writable bookies that confirmed that they have no other ledger with the new id.
         found: usize,
     },
-    /// There are bookies enough, but none that may hold this ledger's copies: its isolation group or the racks forbid it.
-    #[error("no bookies for the ledger: {0}")]
+    /// There are enough bookies, but the ledger's isolation groups or the rack rule exclude too many of them.
+    #[error("cannot choose bookies for the ledger: {0}")]
     Placement(#[from] PlacementError),
     /// The ledger does not exist in the metadata store.
     #[error("ledger {0} does not exist")]
     NoSuchLedger(LedgerId),
-    /// Every replica says that the entry does not exist.
+    /// Every bookie of the entry's write set reported that the entry does not exist.
     #[error("entry {1} of ledger {0} does not exist")]
     NoSuchEntry(LedgerId, EntryId),
-    /// No replica has a readable copy now; some could not be asked. Never to be taken for absence.
+    /// No bookie returned a valid replica of the entry, and at least one may still have it. Callers must
+    /// never treat this as proof that the entry does not exist.
     #[error("entry {entry} of ledger {ledger} cannot be read: {reason}")]
     Unreadable {
-        /// The ledger.
+        /// The ledger that was read.
         ledger: LedgerId,
-        /// The entry.
+        /// The entry that could not be read.
         entry: EntryId,
-        /// What the replicas said.
+        /// The error from the last bookie that failed.
         reason: String,
     },
-    /// Too many bytes wait to be acknowledged. Append again after the next
-    /// [`Event::Confirmed`](crate::Event); the writer goes on by itself.
+    /// The ledger has too many unacknowledged bytes. The writer is still usable: retry the append after the
+    /// next [`Event::Confirmed`](crate::Event).
     #[error(
-        "ledger {ledger}: {in_flight_bytes} bytes wait to be acknowledged{}; append again when some of them are",
-        if *.awaiting_metadata { ", for the metadata store does not answer" } else { "" }
+        "ledger {ledger} has {in_flight_bytes} unacknowledged bytes{}; retry the append when some are \
+         acknowledged",
+        if *.awaiting_metadata { " because the metadata store is unavailable" } else { "" }
     )]
     Busy {
-        /// The ledger.
+        /// The ledger that rejected the append.
         ledger: LedgerId,
-        /// Payload bytes that are not acknowledged.
+        /// Number of payload bytes that are not yet acknowledged.
         in_flight_bytes: usize,
-        /// Nothing is acknowledged before the metadata store answers: an ensemble change must be recorded
-        /// first.
+        /// Whether acknowledgements are blocked by an ensemble change that is waiting for the metadata store.
         awaiting_metadata: bool,
     },
-    /// The password or the quorums do not fit the ledger.
+    /// The password does not match the ledger's password.
     #[error("ledger {0}: the password is wrong")]
     Unauthorized(LedgerId),
-    /// The metadata store failed; try again later.
+    /// A request to the metadata store failed. The operation can be retried later.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// The TLS files for connections to bookies cannot be used.
+    /// The TLS certificate or key files for bookie connections could not be loaded.
     #[error("{0}")]
     Tls(String),
-    /// The ledger's metadata record cannot be understood.
+    /// The ledger's metadata is corrupt or inconsistent.
     #[error("ledger {ledger}: {reason}")]
     DamagedMetadata {
-        /// The ledger.
+        /// The ledger with the invalid metadata.
         ledger: LedgerId,
-        /// What is wrong.
+        /// A description of the problem with the metadata.
         reason: String,
     },
 }
 
-/// A refused append. Gives the payload back.
+/// The error for a rejected append. It returns the payload to the caller.
 #[derive(Debug, thiserror::Error)]
-#[error("the ledger takes no more entries: {error}")]
+#[error("the ledger rejected the entry: {error}")]
 pub struct AppendError {
-    /// Why.
+    /// The reason why the append was rejected.
     pub error: LedgerError,
-    /// What was to be appended.
+    /// The payload that was not appended.
     pub payload: Bytes,
 }

@@ -1,8 +1,8 @@
-//! Measures the latency of the bookies for [`SlowBookies`](crate::protocol::slow_bookies::SlowBookies), runs
-//! its probes, and tells the writers.
+//! Measures bookie latency for [`SlowBookies`](crate::protocol::slow_bookies::SlowBookies), probes
+//! quarantined bookies, and notifies the writers of changes.
 //!
-//! A probe is an add, because only an add shows the latency of the journal's disk. It goes to a ledger id
-//! that is never recorded: no reader meets it, and bookies drop it like any ledger without a record.
+//! A probe is an add, because only an add shows the latency of the journal disk. Probes use a ledger id that
+//! has no metadata, so no reader sees them and the bookies garbage-collect them.
 
 use crate::connection::{Add, AddReply};
 use crate::ids::Ids;
@@ -20,15 +20,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{OnceCell, mpsc};
 
-/// Time over which latencies are gathered before they are compared.
+/// Length of the window over which each bookie's latency is measured before the bookies are compared.
 const WINDOW: Duration = Duration::from_millis(250);
-/// While a bookie is quarantined, writers check again after this many windows: only some ledgers at a time
-/// may replace it.
+/// Number of windows between repeated notifications to the writers while a bookie is quarantined. They are
+/// repeated because replacements are rate-limited, so not every ledger can replace the bookie at once.
 const REMIND_WINDOWS: u32 = 4;
-/// Enough that a page of the journal is written.
+/// Payload size of a latency probe, which is enough to make the bookie write a journal page.
 const PROBE_BYTES: usize = 64;
 
-/// Runs until the pool has ended. Sleeps while nothing is sent and no bookie is set aside.
+/// Spawns the task that monitors bookie latency until the pool is dropped. The task sleeps while no entries
+/// are sent and no bookie is quarantined.
 pub(crate) fn watch_over(pool: &Pool, ids: Arc<Ids>) {
     let clock = pool.context().env.clock.clone();
     let (weak, wake) = pool.downgrade();
@@ -62,11 +63,12 @@ fn window(pool: &Pool, probes: &Arc<Probes>, remind: bool) {
     while let Some(verdict) = slow.poll(now) {
         match verdict {
             Verdict::Quarantined { bookie, latency, peers } => {
-                tracing::warn!(%bookie, ?latency, ?peers, "a bookie is far slower than its peers; replacing it");
+                tracing::warn!(%bookie, ?latency, ?peers, "a bookie is much slower than its peers; quarantining it and replacing it in open \
+                     ledgers where possible");
                 tell = true;
             }
             Verdict::Readmitted(bookie) => {
-                tracing::info!(%bookie, "a bookie is as quick as its peers again");
+                tracing::info!(%bookie, "a quarantined bookie is as fast as its peers again; using it for new ensembles");
                 tell = true;
             }
             Verdict::Probe(bookie) => {
@@ -87,18 +89,19 @@ fn window(pool: &Pool, probes: &Arc<Probes>, remind: bool) {
 
 struct Probes {
     ids: Arc<Ids>,
-    /// Taken at the first probe.
+    /// The ledger id that probes are written to. It is allocated by the first probe.
     ledger: OnceCell<LedgerId>,
     next: AtomicU64,
 }
 
 impl Probes {
-    /// What an add took at this bookie; `None` when it failed, or when there is no ledger to add to.
+    /// Sends one add to the bookie and returns its latency. Returns `None` if the add fails or no ledger id
+    /// can be allocated for it.
     async fn probe(&self, pool: &Pool, bookie: &BookieId) -> Option<Duration> {
         let ledger = match self.ledger().await {
             Ok(ledger) => ledger,
             Err(error) => {
-                tracing::debug!(%bookie, %error, "no ledger to probe a bookie with");
+                tracing::debug!(%bookie, %error, "could not allocate a ledger id for the latency probe; the probe counts as failed");
                 return None;
             }
         };

@@ -1,12 +1,12 @@
-//! Ledger ids, taken from the counters that BookKeeper's and Pulsar's clients use too.
+//! Allocates ledger ids from the same metadata counters that BookKeeper's and Pulsar's clients use.
 //!
-//! An id is `high << 32 | count`. The upper half is 0 until a client records another one; from then on all
-//! clients use the highest that is recorded, each with a count of its own. A new one begins when a count is
-//! full.
+//! An id is `high << 32 | count`, where `high` selects an id range with its own counter. `high` is 0 until a
+//! client registers another range in the metadata store; all clients use the highest registered range. A new
+//! range starts when a counter is exhausted.
 //!
-//! It also begins after the metadata store was restored from a backup, which makes the store count from an
-//! older number on. Skipping the ids that were used since would take as long as giving them out did, and
-//! would reuse those of ledgers that are deleted but still on some disk.
+//! A new range also starts after the metadata store is restored from a backup, which resets the counter to an
+//! older value. Skipping the used ids one by one would take as long as allocating them did, and would reuse
+//! the ids of ledgers that are deleted but still on a bookie's disk.
 
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
@@ -15,21 +15,22 @@ use magnetar_proto_base::ids::LedgerId;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Upstream reads both halves as signed.
+/// Maximum value of each 32-bit half of a ledger id. Apache BookKeeper reads both halves as signed integers.
 const HALF_MAX: u64 = i32::MAX as u64;
-/// A new upper half is at least the number of hours since 1970. So it is new even after another restore, and
-/// ids stay below 2^53, which every JSON parser keeps exactly.
+/// One hour in milliseconds. The upper half of a new id range is at least the number of hours since 1970. The
+/// range is therefore unused even after another restore, and ids stay below 2^53, which every JSON parser
+/// represents exactly.
 const UNIT_MS: u64 = 3_600_000;
 
-/// The cluster's ledger ids, as one process takes them.
+/// One process's allocator of cluster-wide ledger ids.
 pub(crate) struct Ids {
     metadata: SharedMetadata,
     clock: SharedClock,
-    /// The upper half in use, as far as is known.
+    /// The upper 32 bits of the newest id range that this process has seen.
     high: AtomicU64,
-    /// The upper half that was in use when this process started.
+    /// The upper 32 bits of the id range that was current when this process allocated its first id.
     first: OnceLock<u64>,
-    /// Every id that this process was given is below it.
+    /// An exclusive upper bound of the ids that this process has allocated.
     given: AtomicU64,
 }
 
@@ -39,10 +40,11 @@ impl Ids {
         Self { metadata, clock, high, first: OnceLock::new(), given }
     }
 
-    /// An id that no other client was given, as far as the metadata store knows.
+    /// Allocates a ledger id that, according to the metadata store, no other client has received.
     pub(crate) async fn take(&self) -> Result<LedgerId, MetadataError> {
         loop {
-            // Ids rise: one that is asked for now lies above all that came before.
+            // Ids increase, so a new id must be above every id that was allocated before this request. A
+            // lower id means that the counter was reset.
             let given = self.given.load(Ordering::SeqCst);
             let high = self.high.load(Ordering::SeqCst);
             let counter =
@@ -63,7 +65,7 @@ impl Ids {
         }
     }
 
-    /// Begins a new upper half, unless a client has done so since this id was given out.
+    /// Starts a new id range above `id`, unless another client has already done so.
     pub(crate) async fn leap_over(&self, id: LedgerId) -> Result<(), MetadataError> {
         let from = id.0 >> 32;
         if self.recorded().await? > from {
@@ -71,26 +73,29 @@ impl Ids {
         }
         let high = (from + 1).max(self.clock.unix_ms() / UNIT_MS);
         if high > HALF_MAX {
-            return Err(MetadataError::Refused("there are no more ledger ids".into()));
+            return Err(MetadataError::Refused("all ledger ids are exhausted".into()));
         }
         let first = LedgerId(high << 32);
         tracing::warn!(
             %id, %first,
-            "ledger ids leap, for some have been given out before: was the metadata store restored from a backup?"
+            "ledger ids may have been used before, for example because the metadata store was restored \
+             from a backup; skipping to a new id range"
         );
-        // Pulsar's clients ask for this key alone whether there are upper halves.
+        // Pulsar's clients check only this key to decide whether ranges above 0 exist.
         self.metadata.put(layout::LEDGER_IDS_LONG, bytes::Bytes::new(), Expect::Any).await?;
         self.metadata.next_sequence(&layout::long_ledger_ids(high)).await?;
         self.high.fetch_max(high, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Whether the upper half of the id began while this process ran: then no ledger had this id before.
+    /// Returns whether the id belongs to a range that started while this process was running. No earlier
+    /// ledger can have had such an id.
     pub(crate) fn is_certain(&self, id: LedgerId) -> bool {
         self.first.get().is_some_and(|first| id.0 >> 32 > *first)
     }
 
-    /// The highest upper half that is recorded; 0 if there is none.
+    /// Returns the upper 32 bits of the highest id range that is registered in the metadata store, or 0 if
+    /// there is none.
     async fn recorded(&self) -> Result<u64, MetadataError> {
         let recorded = self.metadata.children(layout::LEDGER_IDS_LONG).await?;
         let highs = recorded.iter().filter_map(|name| name.strip_prefix("HOB-")?.parse().ok());
@@ -133,7 +138,7 @@ mod tests {
         assert!(theirs.0 < 1 << 53, "{theirs}");
         let latest = late.take().await.expect("an id");
         assert!(a.is_certain(mine) && b.is_certain(theirs) && !late.is_certain(latest));
-        // Who finds out a moment later does not leap again.
+        // A second client that detects the reuse later does not start another range.
         b.leap_over(old).await.expect("no leap");
         assert_eq!(b.take().await.expect("an id").0 >> 32, mine.0 >> 32);
     }

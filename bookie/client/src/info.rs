@@ -1,8 +1,8 @@
-//! Requests that only protocol version 3 has: the entries that a bookie holds of a ledger, and its free
-//! space.
+//! Sends the requests that exist only in protocol version 3: listing a ledger's entries on a bookie, and
+//! querying a bookie's free space.
 //!
-//! They are rare, so each uses a connection of its own. Used by placement and re-replication. A missing or
-//! malformed answer is an error, never an empty list.
+//! Placement and re-replication use these requests. They are rare, so each opens its own connection. A
+//! missing or malformed response is an error, never an empty list.
 
 use crate::connection::Context;
 use bytes::{Bytes, BytesMut};
@@ -13,36 +13,38 @@ use magnetar_proto_bookkeeper::{Code, frame};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A connection with its one question takes no longer.
+/// Timeout for connecting to the bookie, sending one request and receiving its response.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// The longest answer: the list of a ledger whose entries lie there in the most awkward way.
+/// Maximum response size. It fits the entry list of a ledger whose entries are maximally fragmented on the
+/// bookie.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// TOTAL_DISK_CAPACITY and FREE_DISK_SPACE in a request for bookie info.
+/// The TOTAL_DISK_CAPACITY and FREE_DISK_SPACE bits of a GetBookieInfo request.
 const CAPACITY_AND_FREE: i64 = 0x3;
 
-/// The disks of a bookie's ledgers, together.
+/// The combined disk space of a bookie's ledger directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What there is still room for.
+    /// Free space in bytes.
     pub free_bytes: u64,
-    /// 0 if the bookie does not tell.
+    /// Total capacity in bytes, or 0 if the bookie does not report it.
     pub total_bytes: u64,
 }
 
-/// Why a bookie's answer is not known.
+/// An error from a request for a bookie's entry list or disk space.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    #[error("it cannot be asked: {0}")]
+    #[error("the connection to the bookie failed: {0}")]
     Io(#[from] std::io::Error),
-    #[error("no answer within {} s", ANSWER_MAX.as_secs())]
+    #[error("the bookie did not respond within {} s", ANSWER_MAX.as_secs())]
     Silent,
-    #[error("it refuses to tell: {0:?}")]
+    #[error("the bookie rejected the request: {0:?}")]
     Refused(Code),
-    #[error("its answer makes no sense")]
+    #[error("the bookie's response is malformed")]
     Senseless,
 }
 
-/// The encoded list of the entries that a bookie holds of a ledger; `None`: it proves that it knows no such ledger.
+/// Fetches the encoded list of a ledger's entries on a bookie. Returns `None` if the bookie confirms that it
+/// does not have the ledger.
 pub(crate) async fn entries(
     context: &Context,
     address: &str,
@@ -82,7 +84,8 @@ pub(crate) async fn disk_space(context: &Context, address: &str) -> Result<DiskS
     Ok(DiskSpace { free_bytes, total_bytes: bytes(info.total_disk_capacity).unwrap_or(0) })
 }
 
-/// There is one question a connection, so any transaction id will do.
+/// Builds an empty request for the operation. The transaction id is constant, because each connection carries
+/// only one request.
 fn question(operation: OperationType) -> Request {
     Request { header: v3::request_header(operation, 1), ..Request::default() }
 }

@@ -1,5 +1,5 @@
-//! Asks the bookies of a ledger's last segment which entries they hold: a recovery fences them with every
-//! request, a reader of an open ledger does not.
+//! Reads from the bookies of a ledger's last segment to find the end of the ledger. Recovery uses fencing
+//! reads; a reader of an open ledger uses plain reads.
 
 use crate::bad_replicas::BadReplica;
 use crate::client::{Client, quorum_of};
@@ -13,7 +13,8 @@ use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::v2::{Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 
-/// The last segment of a ledger, as it was in the given record. Later ensemble changes do not matter.
+/// A reader for the bookies of a ledger's last segment. It uses a snapshot of the metadata and ignores later
+/// ensemble changes.
 pub(crate) struct LastSegment<'a> {
     client: &'a Client,
     id: LedgerId,
@@ -26,7 +27,7 @@ pub(crate) struct LastSegment<'a> {
 }
 
 impl<'a> LastSegment<'a> {
-    /// Every request fences its bookie.
+    /// Creates a reader whose every request also fences the ledger on the bookie.
     pub(crate) fn fencing(
         client: &'a Client,
         id: LedgerId,
@@ -35,7 +36,7 @@ impl<'a> LastSegment<'a> {
         Self::new(client, id, record, Flags::RECOVERY_READ, Some(master_key(&record.password)))
     }
 
-    /// Requests change nothing.
+    /// Creates a reader whose requests do not fence the ledger.
     pub(crate) fn plain(
         client: &'a Client,
         id: LedgerId,
@@ -64,8 +65,9 @@ impl<'a> LastSegment<'a> {
         })
     }
 
-    /// Asks every bookie for its newest entry, until no write set has Qa silent bookies; gives the highest last add
-    /// confirmed that they know of. With a fence, no older writer gets another entry acknowledged once this returns.
+    /// Returns the highest last add confirmed (LAC) that the bookies report. Reads the newest entry from
+    /// every bookie, and waits until every write set has fewer than Qa (ack quorum) bookies without a valid
+    /// response. With fencing reads, the old writer cannot get another entry acknowledged after this returns.
     pub(crate) async fn last_add_confirmed(&self) -> Result<Option<EntryId>, LedgerError> {
         let mut machine = FenceMachine::new(self.quorum, self.segment_start);
         let mut answers: FuturesUnordered<_> =
@@ -76,10 +78,13 @@ impl<'a> LastSegment<'a> {
                 return Ok(start);
             }
         }
-        Err(LedgerError::NotEnoughBookies { ledger: self.id, reason: "its end cannot be told".to_owned() })
+        Err(LedgerError::NotEnoughBookies {
+            ledger: self.id,
+            reason: "could not determine the last add confirmed".to_owned(),
+        })
     }
 
-    /// Reads an entry, or the newest one, from the bookie in a slot.
+    /// Reads an entry from the bookie in `slot`. If `entry` is `None`, reads the newest entry on that bookie.
     pub(crate) async fn ask(&self, slot: usize, entry: Option<EntryId>) -> Result<Answer, LedgerError> {
         let connection = self.client.pool().get(&self.ensemble[slot]);
         Ok(match connection.read(self.id, entry, self.flags, self.key).await {

@@ -1,8 +1,10 @@
-//! The replicated ledger: an append-only sequence of entries with one writer, kept by a quorum of bookies.
+//! Implements the replicated ledger: an append-only sequence of entries with one writer, stored on a quorum
+//! of bookies.
 //!
-//! Called by the broker for every topic and cursor. It must never know what a payload means. The rules of the protocol
-//! (quorums, fencing, recovery, ensemble changes) are plain state machines in [`protocol`]; everything else here is the
-//! thin shell that gives them sockets, metadata and time. Any bookie that speaks BookKeeper's protocol version 2 serves.
+//! The broker uses this crate for every topic and cursor. The crate must never interpret payloads. The
+//! replication protocol (quorums, fencing, recovery, ensemble changes) is implemented as sans-IO state
+//! machines in [`protocol`]; the other modules connect them to sockets, the metadata store and the clock. The
+//! client works with any bookie that supports version 2 of BookKeeper's wire protocol.
 #![warn(missing_docs)]
 
 mod bad_replicas;

@@ -1,4 +1,4 @@
-//! Connections to the bookies, and what is known of each bookie: failures, slowness, and support for batch
+//! Manages the connections to the bookies, and tracks each bookie's failures, latency and support for batch
 //! reads.
 
 use crate::connection::{AddTimes, Connection, Context, Load};
@@ -13,29 +13,31 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// After a failure a bookie is not chosen for this long, unless it registers anew. A dead one is no longer
-/// registered by then.
+/// Time for which a bookie is avoided after a failure, unless it registers again. A dead bookie's
+/// registration expires within this time.
 const DISTRUST: Duration = Duration::from_secs(30);
 
-/// Two connections for each bookie. One for adds and recoveries, where requests of a ledger stay in order;
-/// one for reads, so that large answers, and old bookies that close the connection on a batch read, do not
-/// disturb writers.
+/// A connection pool with two connections per bookie. One carries adds and recovery requests, and keeps a
+/// ledger's requests in order. The other carries reads, so that writers are not affected by large responses
+/// or by old bookies that close the connection on a batch read.
 #[derive(Clone)]
 pub(crate) struct Pool {
     shared: Arc<Shared>,
 }
 
-/// What [`Pool`]s share, without keeping it alive.
+/// A weak reference to a [`Pool`], which does not keep the pool alive.
 pub(crate) struct WeakPool(Weak<Shared>);
 
 struct Shared {
     context: Context,
-    /// Bounded by the number of bookies that ledgers in use name.
+    /// The connections and health of each bookie. The map is bounded by the number of bookies in the
+    /// ensembles of the ledgers in use.
     members: Mutex<HashMap<BookieId, Member>>,
     slow: Mutex<SlowBookies<BookieId>>,
-    /// Rises when writers should check their bookies again: one was quarantined or readmitted.
+    /// A counter that is incremented to make writers check their ensembles, for example when a bookie is
+    /// quarantined or readmitted.
     slow_version: watch::Sender<u64>,
-    /// An entry was sent since the last window.
+    /// Whether an entry was sent since the last latency window.
     active: AtomicBool,
     wake: Arc<Notify>,
     single_reads: Mutex<Speculation>,
@@ -47,11 +49,11 @@ struct Member {
     reads: Option<Connection>,
     failed: Option<Failed>,
     batches: Support,
-    /// As of the last window.
+    /// The add latency counters at the end of the previous window.
     times: AddTimes,
 }
 
-/// When an add failed, and as what the bookie was registered.
+/// The time of a bookie's last failure, and the bookie's registration at that time.
 #[derive(Clone, Copy)]
 struct Failed {
     at: Duration,
@@ -60,7 +62,7 @@ struct Failed {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // Wakes the watching task, which ends with the pool.
+        // The latency monitor task must wake up to notice that the pool is gone and exit.
         self.wake.notify_one();
     }
 }
@@ -81,39 +83,39 @@ impl Pool {
         }
     }
 
-    /// For adds, and for reads that fence.
+    /// Returns the bookie's connection for adds and fencing reads.
     pub(crate) fn get(&self, bookie: &BookieId) -> Connection {
         self.with_member(bookie, |member| member.adds.clone())
     }
 
-    /// For reads that change nothing.
+    /// Returns the bookie's connection for plain (non-fencing) reads, and creates it on first use.
     pub(crate) fn reading(&self, bookie: &BookieId) -> Connection {
         let open = || Connection::open(bookie.clone(), self.shared.context.clone());
         self.with_member(bookie, |member| member.reads.get_or_insert_with(open).clone())
     }
 
-    /// What all connections share.
+    /// Returns the context that all bookie connections share.
     pub(crate) fn context(&self) -> &Context {
         &self.shared.context
     }
 
-    /// Bytes that all writers have in flight.
+    /// Returns the counter of the bytes that all writers have in flight.
     pub(crate) fn load(&self) -> Arc<Load> {
         self.shared.context.load.clone()
     }
 
-    /// An add at this bookie failed, or it did not answer.
+    /// Records that an add to the bookie failed or that the bookie did not respond.
     pub(crate) fn note_failure(&self, bookie: &BookieId) {
         let failed = Failed { at: self.now(), registration: self.registration(bookie) };
         self.with_member(bookie, |member| member.failed = Some(failed));
     }
 
-    /// Whether this bookie has failed lately, or is far slower than its peers.
+    /// Returns whether the bookie has failed recently or is quarantined as slow.
     pub(crate) fn is_distrusted(&self, bookie: &BookieId) -> bool {
         self.has_failed(bookie) || self.slow().is_quarantined(bookie)
     }
 
-    /// Whether an add at this bookie has failed lately and it has not started again since.
+    /// Returns whether the bookie has failed recently and has not restarted since.
     pub(crate) fn has_failed(&self, bookie: &BookieId) -> bool {
         let now = self.now();
         let failed = self.members().get(bookie).and_then(|member| member.failed);
@@ -125,46 +127,47 @@ impl Pool {
         self.shared.context.directory.now().registration(bookie)
     }
 
-    /// Reads or updates what is known of the bookie's support for batch reads.
+    /// Runs a closure that reads or updates whether the bookie supports batch reads.
     pub(crate) fn batches<T>(&self, bookie: &BookieId, look: impl FnOnce(&mut Support) -> T) -> T {
         self.with_member(bookie, |member| look(&mut member.batches))
     }
 
-    /// When a second replica is worth asking: for reads of one entry, or of many.
+    /// Locks the latency statistics that decide when a read is hedged. Batch reads and single-entry reads
+    /// have separate statistics.
     pub(crate) fn speculation(&self, batch: bool) -> MutexGuard<'_, Speculation> {
         let speculation = if batch { &self.shared.batch_reads } else { &self.shared.single_reads };
         speculation.lock()
     }
 
-    /// Which bookies are slow. The lock is held for a look.
+    /// Locks the slow-bookie detector. Callers must hold the lock only briefly.
     pub(crate) fn slow(&self) -> MutexGuard<'_, SlowBookies<BookieId>> {
         self.shared.slow.lock()
     }
 
-    /// Changes when writers should look which of their bookies are slow.
+    /// Returns a receiver that changes whenever writers should check their ensembles for slow bookies.
     pub(crate) fn slow_version(&self) -> watch::Receiver<u64> {
         self.shared.slow_version.subscribe()
     }
 
-    /// Tells the writers to look.
+    /// Notifies all writers to check their ensembles for slow bookies.
     pub(crate) fn tell_slow(&self) {
         self.shared.slow_version.send_modify(|version| *version += 1);
     }
 
-    /// Something is sent: latencies are worth watching.
+    /// Records that an entry was sent, and wakes the latency monitor if it is idle.
     pub(crate) fn note_activity(&self) {
         if !self.shared.active.swap(true, Ordering::Relaxed) {
             self.shared.wake.notify_one();
         }
     }
 
-    /// Whether anything was sent since the last call.
+    /// Returns whether any entry was sent since the previous call.
     pub(crate) fn take_activity(&self) -> bool {
         self.shared.active.swap(false, Ordering::Relaxed)
     }
 
-    /// The latency of the adds since the last call, for each bookie that had any: the average, or how long
-    /// adds have waited for an answer, if that is longer.
+    /// Returns the add latency of each bookie that had adds since the previous call. The latency is the mean
+    /// response time, or the time that pending adds have waited for a response if that is longer.
     pub(crate) fn take_latencies(&self) -> Vec<(BookieId, Duration)> {
         let now = self.now();
         let mut latencies = Vec::new();
@@ -180,7 +183,8 @@ impl Pool {
         latencies
     }
 
-    /// A reference that lets the pool end, and what wakes when it does or when it becomes active.
+    /// Returns a weak reference to the pool, and a `Notify` that fires when the pool becomes active or is
+    /// dropped.
     pub(crate) fn downgrade(&self) -> (WeakPool, Arc<Notify>) {
         (WeakPool(Arc::downgrade(&self.shared)), self.shared.wake.clone())
     }
@@ -206,7 +210,7 @@ impl Pool {
 }
 
 impl WeakPool {
-    /// The pool, unless it has ended.
+    /// Returns the pool, or `None` if it has been dropped.
     pub(crate) fn upgrade(&self) -> Option<Pool> {
         Some(Pool { shared: self.0.upgrade()? })
     }

@@ -1,4 +1,4 @@
-//! Reading the settled entries of a ledger.
+//! Reads the acknowledged entries of a ledger.
 
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
@@ -11,14 +11,15 @@ use magnetar_proto_bookkeeper::entry::Digest;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::sync::Arc;
 
-/// Reads a ledger. Cheap to clone.
+/// A handle for reading a ledger. Cloning is cheap.
 #[derive(Clone)]
 pub struct Reader {
     pub(crate) client: Client,
     pub(crate) id: LedgerId,
     pub(crate) quorum: Quorum,
     pub(crate) digest: Digest,
-    /// Shared with the writer of an open ledger.
+    /// The ledger's metadata and last readable entry. If the ledger's writer is in this process, the writer
+    /// updates it.
     pub(crate) view: Arc<View>,
 }
 
@@ -40,32 +41,34 @@ impl Reader {
         Self { client, id, quorum, digest, view }
     }
 
-    /// The end of a ledger that is being written, as found by asking.
+    /// Sets the last readable entry of an open ledger to the last add confirmed that the bookies reported.
     pub(crate) fn advance(&self, last_entry: EntryId, length: u64) {
         self.view.advance(last_entry, length);
     }
 
-    /// The ledger.
+    /// Returns the id of the ledger.
     pub fn id(&self) -> LedgerId {
         self.id
     }
 
-    /// The last entry that may be read; `None` when there is none. That of a closed ledger is final; of an open one it is
-    /// the last add confirmed that its writer in this process has reported, or that was found when it was opened.
+    /// Returns the last readable entry, or `None` if there is none. The value is final for a closed ledger.
+    /// For an open ledger it is the last add confirmed that the writer in this process has reported, or that
+    /// was found when the ledger was opened.
     pub fn last_entry(&self) -> Option<EntryId> {
         self.view.last_entry()
     }
 
-    /// Payload bytes up to the last entry.
+    /// Returns the total payload bytes up to and including the last readable entry.
     pub fn length(&self) -> u64 {
         self.view.length()
     }
 
-    /// Entries from `first` to at most `last`, consecutive, checked by their digests. Stops early at about `max_bytes`, but
-    /// gives at least one entry. The caller asks only for acknowledged entries: then a failure is never an absence.
+    /// Reads consecutive entries from `first` up to at most `last`, and verifies their digests. Stops at
+    /// about `max_bytes`, but returns at least one entry. The caller must request only acknowledged entries,
+    /// so an error never means that an entry was not written.
     ///
-    /// A damaged copy is reported (see [`Client::bad_replicas`](crate::Client::bad_replicas)), and another one is read.
-    /// Cancel-safe.
+    /// A corrupt replica is reported (see [`Client::bad_replicas`](crate::Client::bad_replicas)), and another
+    /// replica is read instead. Cancel-safe.
     pub async fn read(
         &self,
         first: EntryId,
@@ -75,7 +78,8 @@ impl Reader {
         self.fetch(Wanted { first, last, bytes: max_bytes }).await
     }
 
-    /// Payload bytes up to and including this entry, which must be an acknowledged one: its header tells. Cancel-safe.
+    /// Returns the total payload bytes up to and including `entry`, by reading the entry's header from a
+    /// bookie. The entry must be acknowledged. Cancel-safe.
     pub async fn length_at(&self, entry: EntryId) -> Result<u64, LedgerError> {
         let (header, _) = self.read_one(entry).await?;
         Ok(header.length)

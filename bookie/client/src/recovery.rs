@@ -1,4 +1,4 @@
-//! Recovers a ledger: connects [`RecoveryMachine`] to the bookies and the metadata store.
+//! Recovers a ledger by connecting [`RecoveryMachine`] to the bookies and the metadata store.
 
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
@@ -19,10 +19,11 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::BTreeMap;
 
-/// Entries probed or being made durable at once. A writer's whole pipeline may have to be recovered.
+/// Maximum number of entries that recovery probes or rewrites concurrently. Recovery may have to process
+/// every entry that the writer had in flight.
 const WINDOW_ENTRIES: u64 = 64;
 
-/// Fences the ledger, finds its end and closes it there. Gives its final record.
+/// Fences the ledger, finds its last entry and closes the ledger at that entry. Returns the final metadata.
 pub(crate) async fn recover(
     client: &Client,
     id: LedgerId,
@@ -42,7 +43,7 @@ pub(crate) async fn recover(
             Reader::of_record(client.clone(), id, current.metadata.clone())?.read_one(last).await?.0.length
         }
     };
-    tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered a ledger");
+    tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered and closed a ledger");
     let state = LedgerState::Closed { last_entry, length };
     let close = |record: &LedgerMetadata| {
         let damaged =
@@ -52,13 +53,15 @@ pub(crate) async fn recover(
     Ok(metadata::update(client.metadata_store(), id, current, close).await?.metadata)
 }
 
-/// The recovery's own ensemble. A failed bookie is replaced as by a writer, but only in memory.
+/// The state of one recovery attempt, including its own ensemble. Recovery replaces failed bookies as a
+/// writer does, but only in memory until the ledger is closed.
 struct Copying<'a> {
     client: &'a Client,
     id: LedgerId,
     needs: Needs,
     sending: Sending,
-    /// Ensembles to be recorded when the ledger is closed. Their keys are not below that of the last recorded segment.
+    /// The ensemble changes to store when the ledger is closed, keyed by first entry. No key is below the
+    /// start of the last stored segment.
     segments: BTreeMap<EntryId, Vec<BookieId>>,
 }
 
@@ -68,14 +71,16 @@ impl<'a> Copying<'a> {
         Self { client, id, needs: Needs::of_record(record), sending, segments: BTreeMap::new() }
     }
 
-    /// Finds the end, and makes every entry up to there that may have been acknowledged durable.
+    /// Finds the ledger's last entry, and makes every entry that may have been acknowledged durable on an ack
+    /// quorum.
     async fn run(&mut self, record: &LedgerMetadata) -> Result<Recovered, LedgerError> {
         let asking = LastSegment::fencing(self.client, self.id, record)?;
         let (start, _) = record.last_segment();
         let mut machine = RecoveryMachine::new(quorum_of(self.id, record)?, start, WINDOW_ENTRIES);
         let mut answers = FuturesUnordered::new();
         loop {
-            // Before anything of it is sent.
+            // The in-flight bytes must be counted before the entries are sent, or the bookies would appear to
+            // lag.
             machine.tell_writer(|writer| self.sending.count(writer));
             while let Some(action) = machine.poll_action() {
                 match action {
@@ -104,7 +109,8 @@ impl<'a> Copying<'a> {
         }
     }
 
-    /// The slots that have other bookies now; `None` when there are none to choose.
+    /// Replaces the failed bookies in the recovery's in-memory ensemble. Returns the slots that changed, or
+    /// `None` if no replacement is available.
     async fn replace(
         &mut self,
         record: &LedgerMetadata,
@@ -119,7 +125,8 @@ impl<'a> Copying<'a> {
                 placement::replace(self.client, &self.needs, &before, failed, &unfit, trust);
             let refused = unfit.len();
             for bookie in changed.iter().map(|slot| &ensemble[slot]) {
-                // An earlier attempt may have left copies there.
+                // The bookie may already hold entries of this ledger from an earlier recovery attempt, which
+                // is allowed.
                 if !reused_ids::takes_copies(self.client, self.id, record, bookie).await {
                     unfit.push(bookie.clone());
                 }
@@ -138,15 +145,16 @@ impl<'a> Copying<'a> {
 
     fn error_of(&self, failure: RecoveryFailure) -> LedgerError {
         let reason = match failure {
-            RecoveryFailure::NotFenced => "its end cannot be told".to_owned(),
-            RecoveryFailure::Unknown(entry) => format!("whether entry {entry} exists cannot be told"),
+            RecoveryFailure::NotFenced => "could not fence enough bookies to find the last entry".to_owned(),
+            RecoveryFailure::Unknown(entry) => format!("could not determine whether entry {entry} exists"),
             RecoveryFailure::NotCopied(WriterFailure::Unauthorized) => {
                 return LedgerError::Unauthorized(self.id);
             }
-            // A bookie takes what a recovery writes, fenced or not, unless the ledger has been deleted.
+            // A bookie accepts recovery writes even when the ledger is fenced, so this response means that
+            // the ledger was deleted.
             RecoveryFailure::NotCopied(WriterFailure::Fenced) => return LedgerError::NoSuchLedger(self.id),
             RecoveryFailure::NotCopied(WriterFailure::OutOfReach) => {
-                "a recovered entry could not be made durable".to_owned()
+                "a recovered entry could not be written to an ack quorum".to_owned()
             }
         };
         LedgerError::NotEnoughBookies { ledger: self.id, reason }

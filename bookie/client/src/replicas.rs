@@ -1,5 +1,6 @@
-//! Reads entries from the replicas of a ledger: many with one request where the bookie supports that, from a
-//! second replica when the first is slow, and from the next when a copy is damaged or missing.
+//! Reads entries from a ledger's replicas. It uses batch reads where the bookie supports them, sends a hedged
+//! read to a second replica when the first is slow, and falls back to the next replica when one is corrupt or
+//! missing.
 
 use crate::bad_replicas::BadReplica;
 use crate::error::LedgerError;
@@ -16,36 +17,38 @@ use magnetar_proto_bookkeeper::v2::Flags;
 use magnetar_proto_bookkeeper::{BookieId, Code};
 use std::time::Duration;
 
-/// The longest answer that is asked for: what a bookie reads with a few disk accesses, and a buffer that is not held for
-/// long by the one entry of it that a consumer still needs.
+/// Maximum response size of a batch read. A bookie reads this much with a few disk accesses, and little
+/// memory is pinned when a consumer still needs one entry of the response.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Entries of one answer.
+/// Maximum number of entries in one batch read.
 const BATCH_ENTRIES_MAX: u64 = 8_192;
-/// What an entry takes in an answer besides its payload, with the longest digest.
+/// Bytes that an entry needs in a response in addition to its payload, assuming the longest digest.
 const BODY_OVERHEAD: usize = 64;
-/// Pause before batch reads are tried again at a bookie that does not know them: older ones than Apache's 4.17 close the
-/// connection. Meanwhile reads are only slower.
+/// Delay before batch reads are retried on a bookie that does not support them. Apache bookies before 4.17
+/// close the connection on a batch read. Until the retry, the client uses slower single-entry reads.
 const BATCH_PAUSE: Duration = Duration::from_secs(60);
-/// Entries asked for one by one at once: enough to hide the round trip, few enough for a bookie's queues.
+/// Maximum number of concurrent single-entry reads. This is enough to hide the round trip without filling a
+/// bookie's queues.
 const SINGLES_MAX: u64 = 256;
-/// Entries of the first round. Few, because they may be far larger than expected.
+/// Number of single-entry reads in the first round. It is small because the entries may be much larger than
+/// expected.
 const SINGLES_MIN: u64 = 16;
 
-/// Consecutive entries that are wanted.
+/// A range of consecutive entries to read, with a size limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
     pub(crate) first: EntryId,
     pub(crate) last: EntryId,
-    /// Of payload. At least one entry is given all the same.
+    /// Maximum total payload bytes. The first entry is returned even if it is larger.
     pub(crate) bytes: usize,
 }
 
-/// An entry whose digest is right.
+/// The header and payload of an entry whose digest has been verified.
 type Opened = (BodyHeader, Bytes);
 
 impl Reader {
-    /// Reads the wanted entries, up to the given size, each checked by its digest. Fails only if not even the
-    /// first entry can be read. Cancel-safe.
+    /// Reads a range of entries up to its size limit, and verifies each digest. Fails only if the first entry
+    /// cannot be read. Cancel-safe.
     pub(crate) async fn fetch(&self, wanted: Wanted) -> Result<Vec<(EntryId, Bytes)>, LedgerError> {
         let mut entries: Vec<(EntryId, Bytes)> = Vec::new();
         let (mut bytes, mut next) = (0, wanted.first);
@@ -65,11 +68,12 @@ impl Reader {
             let run = match run {
                 Ok(run) => run,
                 Err(error) if entries.is_empty() => return Err(error),
-                // The next read meets the error again and reports it.
+                // The entries read so far are returned. The caller's next read hits the same error and
+                // reports it.
                 Err(_) => break,
             };
             for (header, payload) in run {
-                assert_eq!(header.entry_id, next, "entries are given in order");
+                assert_eq!(header.entry_id, next, "a read must return consecutive entries in order");
                 if !entries.is_empty() && bytes + payload.len() > wanted.bytes {
                     return Ok(entries);
                 }
@@ -82,7 +86,7 @@ impl Reader {
         Ok(entries)
     }
 
-    /// One entry with its header.
+    /// Reads one entry, and returns its header and payload.
     pub(crate) async fn read_one(&self, entry: EntryId) -> Result<Opened, LedgerError> {
         let read = self.single(entry).await;
         match &read {
@@ -96,9 +100,9 @@ impl Reader {
         run.into_iter().next().ok_or(LedgerError::NoSuchEntry(self.id, entry))
     }
 
-    /// Whether a read failed because the record at hand is out of date: re-replication may have moved the
-    /// entries. The newest record is used from then on. Without this check an entry is neither absent nor
-    /// unreadable.
+    /// Reloads the ledger's metadata after a failed read, and returns whether the ensembles changed, in which
+    /// case the read should be retried. Re-replication may have moved the entries, so an entry is reported as
+    /// missing or unreadable only after this check.
     async fn is_elsewhere(&self, failure: &LedgerError) -> Result<bool, LedgerError> {
         let unreadable = matches!(failure, LedgerError::Unreadable { .. });
         if !unreadable && !matches!(failure, LedgerError::NoSuchEntry(..)) {
@@ -106,7 +110,7 @@ impl Reader {
         }
         let fresh = match metadata::read(self.client.metadata_store(), self.id).await {
             Ok(fresh) => fresh.metadata,
-            // The error of the replicas says more.
+            // The original read error is more useful to the caller than the metadata error.
             Err(LedgerError::Metadata(_)) if unreadable => return Ok(false),
             Err(error) => return Err(error),
         };
@@ -117,7 +121,7 @@ impl Reader {
         Ok(changed)
     }
 
-    /// At least one entry from the start of what is wanted.
+    /// Reads one or more consecutive entries from the start of the range.
     async fn next_run(
         &self,
         wanted: Wanted,
@@ -126,7 +130,7 @@ impl Reader {
     ) -> Result<Vec<Opened>, LedgerError> {
         let Wanted { first, last, bytes } = wanted;
         let left = last.0.saturating_sub(first.0) + 1;
-        // Each bookie has all entries only if none is left out.
+        // A batch read works only without striping, when every bookie of the ensemble stores every entry.
         if self.quorum.ensemble() == self.quorum.write() {
             return self.run(first, left.min(BATCH_ENTRIES_MAX), bytes).await;
         }
@@ -143,7 +147,8 @@ impl Reader {
         Ok(run)
     }
 
-    /// Up to `count` entries that have the same replicas; at least one.
+    /// Reads between 1 and `count` consecutive entries of one segment from a single bookie. Hedges the read
+    /// and falls back to other replicas as needed.
     async fn run(&self, first: EntryId, count: u64, bytes: usize) -> Result<Vec<Opened>, LedgerError> {
         let record = self.view.record();
         let count = count.min(entries_in_segment(&record, first));
@@ -178,8 +183,8 @@ impl Reader {
         }
     }
 
-    /// The slots that keep an entry in the order of asking: bookies that are slow, failed lately or are not registered come
-    /// last.
+    /// Returns the slots of the entry's write set in the order in which to read them. Bookies that are slow,
+    /// recently failed or not registered come last.
     fn slots(&self, entry: EntryId, ensemble: &[BookieId]) -> Vec<usize> {
         let mut slots = slots_in_order(self.quorum, entry, self.id);
         let bookies = self.client.directory().now();
@@ -190,7 +195,8 @@ impl Reader {
         slots
     }
 
-    /// Asks one bookie.
+    /// Reads up to `count` entries from one bookie, with a batch read if the bookie supports it and
+    /// single-entry reads otherwise.
     async fn ask(
         &self,
         bookie: &BookieId,
@@ -217,13 +223,15 @@ impl Reader {
             }
             if may_batch(now) {
                 let (code, bodies) =
-                    answer.ok_or_else(|| (Miss::Unreadable, format!("{bookie}: no answer")))?;
+                    answer.ok_or_else(|| (Miss::Unreadable, format!("{bookie}: no response")))?;
                 pool.speculation(true).on_answer(now.saturating_sub(begun));
                 return self.open(bookie, first, count, code, bodies);
             }
-            // It does not know such requests: asked one by one it may well have the entries.
+            // The bookie does not support batch reads, but may have the entries, so single-entry reads are
+            // tried next.
         }
-        // The connection that a bookie has closed on a batch rests for a moment, the other one does not.
+        // If the bookie closed the read connection because of a batch read, that connection is in backoff, so
+        // the add connection is used.
         let connection = if may_batch(clock.now()) { pool.reading(bookie) } else { pool.get(bookie) };
         let fitting = (bytes / self.average_entry_bytes().max(1)) as u64;
         let count = count.min(fitting).clamp(1, SINGLES_MAX / 4);
@@ -238,14 +246,15 @@ impl Reader {
         }
         let code = match (bodies.is_empty(), end) {
             (true, Some(Some(code))) => code,
-            (true, _) => return Err((Miss::Unreadable, format!("{bookie}: no answer"))),
+            (true, _) => return Err((Miss::Unreadable, format!("{bookie}: no response"))),
             (false, _) => Code::Ok,
         };
         pool.speculation(false).on_answer(clock.now().saturating_sub(begun));
         self.open(bookie, first, count, code, bodies)
     }
 
-    /// Checks what a bookie gave, up to the first copy that is damaged: that one is reported, and asked for elsewhere.
+    /// Verifies the entries in a bookie's response, and returns those before the first corrupt one. The
+    /// corrupt replica is reported, and the caller reads that entry from another bookie.
     fn open(
         &self,
         bookie: &BookieId,
@@ -279,7 +288,7 @@ impl Reader {
                 }
             }
         }
-        if run.is_empty() { Err((Miss::Unreadable, format!("{bookie}: an empty answer"))) } else { Ok(run) }
+        if run.is_empty() { Err((Miss::Unreadable, format!("{bookie}: empty response"))) } else { Ok(run) }
     }
 
     async fn sleep_until(&self, until: Option<Duration>) {
@@ -296,7 +305,7 @@ impl Reader {
     }
 }
 
-/// How many entries from `first` on have the same ensemble.
+/// Returns the number of entries from `first` to the end of its segment, or `u64::MAX` in the last segment.
 fn entries_in_segment(record: &LedgerMetadata, first: EntryId) -> u64 {
     let next = record.segments.range(first.next()..).next();
     next.map_or(u64::MAX, |(start, _)| start.0 - first.0)

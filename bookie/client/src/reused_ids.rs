@@ -1,8 +1,8 @@
-//! Keeps ledgers apart that have the same id. When the metadata store is restored from a backup, it gives out
-//! ids a second time, while bookies still hold entries written under them.
+//! Prevents two ledgers with the same id from being mixed. A metadata store that is restored from a backup
+//! allocates ids again while bookies still hold entries under those ids.
 //!
-//! Before a bookie is named in a ledger's record, or given copies, it must have said that it knows no ledger
-//! of that id. "Cannot tell" does not count as "no". The answers are remembered until the ledger is created.
+//! Before a bookie joins an ensemble or receives replicas, it must confirm that it has no ledger with that
+//! id. An inconclusive response is not a confirmation. The responses are cached until the ledger is created.
 
 use crate::client::Client;
 use crate::error::LedgerError;
@@ -21,45 +21,48 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A bookie that takes longer to answer is not chosen.
+/// Timeout for asking a bookie whether it has a ledger id. A bookie that times out is not chosen for the
+/// ledger.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Ids whose answers are remembered. For older ones the bookies are asked again.
+/// Maximum number of ledger ids whose eligible bookies are cached. The bookies are queried again for an
+/// evicted id.
 const REMEMBERED_MAX: usize = 16_384;
-/// Entries to compare before what a bookie holds counts as copies of this ledger. With an ensemble of up to
-/// this size, each bookie has one of them.
+/// Number of entries that are compared to decide whether a bookie's data belongs to this ledger. In an
+/// ensemble of up to this size, every bookie stores at least one of them.
 const COMPARED: u64 = 16;
 
-/// What a bookie knows of an id.
+/// A bookie's response to the question whether it has a ledger with a given id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Word {
-    /// No ledger of this id.
+    /// The bookie has no ledger with this id.
     Free,
-    /// A ledger of this id.
+    /// The bookie has, or had, a ledger with this id.
     Taken,
-    /// It has lost data and cannot tell.
+    /// The bookie cannot determine whether it had the ledger, for example because it has lost data.
     Unsure,
-    /// It did not answer.
+    /// The bookie did not respond.
     Silent,
 }
 
-/// The answers of the bookies for ids that are about to be used.
+/// A cache of the bookies that confirmed that a newly allocated ledger id is unused.
 #[derive(Default)]
 pub(crate) struct ReusedIds {
-    /// By id: the bookies that may hold the new ledger.
+    /// The bookies that may store each new ledger, keyed by ledger id.
     fit: Mutex<BTreeMap<LedgerId, Arc<[BookieId]>>>,
-    /// Whether bookies were asked about ids after the next one; see [`is_behind`].
+    /// Whether the one-time check for a reset id counter has been done; see [`is_behind`].
     has_looked_ahead: AtomicBool,
 }
 
 impl ReusedIds {
-    /// The bookies that may hold this new ledger, sorted; `None` if they have not been asked.
+    /// Returns the sorted list of bookies that may store the new ledger, or `None` if the id has not been
+    /// checked.
     pub(crate) fn fit(&self, ledger: LedgerId) -> Option<Arc<[BookieId]>> {
         self.remembered().get(&ledger).cloned()
     }
 
     fn remember(&self, ledger: LedgerId, fit: Vec<BookieId>) {
         let mut remembered = self.remembered();
-        // Mostly the list is the last one: share it.
+        // The list usually equals the previous id's list, so the allocation is shared.
         let last = remembered.last_key_value().map(|(_, last)| last);
         let fit = last.filter(|last| ***last == *fit).cloned().unwrap_or_else(|| fit.into());
         remembered.insert(ledger, fit);
@@ -68,7 +71,7 @@ impl ReusedIds {
         }
     }
 
-    /// The ledger was made.
+    /// Removes the cached bookies of a ledger after the ledger has been created.
     pub(crate) fn forget(&self, ledger: LedgerId) {
         self.remembered().remove(&ledger);
     }
@@ -78,16 +81,18 @@ impl ReusedIds {
     }
 }
 
-/// The outcome of [`look`].
+/// The result of checking a ledger id on all bookies with [`look`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// No bookie that answered knows the id. `fit` bookies may hold the ledger, `unsure` ones cannot tell.
+    /// No responding bookie has the id. `fit` is the number of bookies that may store the ledger, and
+    /// `unsure` the number whose response was inconclusive.
     Free { fit: usize, unsure: usize },
-    /// There is, or was, another ledger of this id.
+    /// Another ledger has, or had, this id.
     Taken,
 }
 
-/// An id that no bookie knows.
+/// Allocates a ledger id that no responding bookie has. Starts a new id range if the allocated id turns out
+/// to be in use.
 pub(crate) async fn new_id(client: &Client) -> Result<LedgerId, LedgerError> {
     loop {
         let id = client.ids().take().await?;
@@ -99,8 +104,8 @@ pub(crate) async fn new_id(client: &Client) -> Result<LedgerId, LedgerError> {
     }
 }
 
-/// Asks all bookies about an id, and remembers which may hold its ledger. Waits for bookies that have failed
-/// lately only if `patient`.
+/// Checks on all bookies whether a ledger id is in use, and caches the bookies that may store the ledger.
+/// Waits for recently failed bookies only if `patient` is set.
 pub(crate) async fn look(client: &Client, id: LedgerId, patient: bool) -> Found {
     let bookies = client.directory().now();
     let all = bookies.writable().chain(bookies.read_only()).map(|(bookie, _)| bookie);
@@ -129,9 +134,10 @@ pub(crate) async fn look(client: &Client, id: LedgerId, patient: bool) -> Found 
     found
 }
 
-/// Waits for a while until enough bookies may hold the ledger. False: take another id.
+/// Waits up to `registration_wait` until `count` bookies may store the ledger. Returns false if the caller
+/// must allocate another id.
 pub(crate) async fn wait_for_fit(client: &Client, id: LedgerId, count: usize) -> Result<bool, LedgerError> {
-    /// Between two rounds of questions.
+    /// Delay before the bookies are queried again.
     const PAUSE: Duration = Duration::from_millis(100);
     if client.reused_ids().fit(id).is_none() {
         client.reused_ids().remember(id, Vec::new());
@@ -145,8 +151,8 @@ pub(crate) async fn wait_for_fit(client: &Client, id: LedgerId, count: usize) ->
                     return Ok(false);
                 }
                 Found::Free { fit, .. } if fit >= count => {}
-                // The unsure ones stay so until they are repaired. For an id of a new upper half no answer is
-                // needed.
+                // Bookies that lost data stay inconclusive until they are repaired. An id from a new range is
+                // known to be unused, so those bookies can store it.
                 Found::Free { fit, unsure } if fit + unsure >= count => {
                     client.ids().leap_over(id).await?;
                     return Ok(false);
@@ -156,12 +162,12 @@ pub(crate) async fn wait_for_fit(client: &Client, id: LedgerId, count: usize) ->
         }
         Ok::<bool, LedgerError>(true)
     };
-    // If time is up, choosing bookies fails with the right error.
+    // After a timeout, the caller goes on to choose bookies, which fails with a more specific error.
     tokio::time::timeout(client.config().registration_wait, enough).await.unwrap_or(Ok(true))
 }
 
-/// The bookies that must not take the place of a failed one: they know the id although the record does not
-/// name them, or they do not answer.
+/// Returns the candidates that must not replace a failed bookie: those outside the ledger's ensembles that do
+/// not confirm that they have no ledger with this id.
 pub(crate) async fn unfit(
     client: &Client,
     id: LedgerId,
@@ -177,8 +183,8 @@ pub(crate) async fn unfit(
     join_all(words).await.into_iter().flatten().collect()
 }
 
-/// Whether a bookie may be given copies of a ledger: the record names it, or all that it holds under this id,
-/// if anything, are copies already.
+/// Returns whether replicas of the ledger may be written to the bookie. They may if the bookie is in one of
+/// the ledger's ensembles, has no entries under this id, or has entries that match the ledger's.
 pub(crate) async fn takes_copies(
     client: &Client,
     ledger: LedgerId,
@@ -189,7 +195,8 @@ pub(crate) async fn takes_copies(
         return true;
     }
     let digest = Digest::new(record.digest, &record.password);
-    // `None`: it has lost data and cannot tell. Then everything is copied anyway.
+    // `None` means that the bookie has lost data and cannot report its newest entry. In that case all entries
+    // are copied anyway.
     let newest = match read(client, bookie, ledger, None).await {
         Some((Code::NoLedger | Code::NoEntry, _)) => return true,
         Some((Code::Ok, Some(newest))) => match digest.open(newest, ledger, None) {
@@ -201,7 +208,8 @@ pub(crate) async fn takes_copies(
     };
     let Ok(reader) = Reader::of_record(client.clone(), ledger, record.clone()) else { return false };
     let last = match (&record.state, newest) {
-        // Behind the end there may be entries that were sent and never acknowledged.
+        // The bookie may hold unacknowledged entries past the end of a closed ledger, and those cannot be
+        // compared.
         (LedgerState::Closed { last_entry: Some(last), .. }, newest) => {
             newest.map_or(*last, |newest| newest.min(*last))
         }
@@ -211,7 +219,8 @@ pub(crate) async fn takes_copies(
     let mut compared = 0;
     for entry in (last.0.saturating_sub(COMPARED - 1)..=last.0).map(EntryId) {
         let theirs = match read(client, bookie, ledger, Some(entry)).await {
-            // It has lost data, but knows this entry to be absent: what it holds may be of another ledger.
+            // The bookie has lost data but is sure that this entry is absent, so its entries may belong to
+            // another ledger.
             Some((Code::NoEntry, _)) if newest.is_none() => return false,
             Some((Code::NoEntry, _)) => continue,
             Some((Code::Io, _)) if newest.is_none() => continue,
@@ -222,7 +231,7 @@ pub(crate) async fn takes_copies(
             return false;
         };
         if (theirs.length, copy) != (ours.length, payload) {
-            tracing::warn!(%ledger, %bookie, %entry, "a bookie holds another ledger under the same number; it gets no copies");
+            tracing::warn!(%ledger, %bookie, %entry, "the bookie holds a different ledger with the same id; not copying entries to it");
             return false;
         }
         compared += 1;
@@ -230,15 +239,16 @@ pub(crate) async fn takes_copies(
     compared > 0 || newest.is_none()
 }
 
-/// Whether every bookie of the cluster, and every one that the record names, says that it knows no such
-/// ledger. The record alone may be out of date, because re-replication moves copies.
+/// Returns whether every bookie in the cluster and in the ledger's ensembles reports that it does not have
+/// the ledger. Checking only the ensembles is not enough, because re-replication may have moved entries since
+/// the metadata was written.
 pub(crate) async fn is_gone(client: &Client, ledger: LedgerId) -> Result<bool, LedgerError> {
     let record = client.metadata(ledger).await?;
     let known = client.metadata_store().children(layout::COOKIES).await?;
     let known = known.iter().filter_map(|name| BookieId::new(name).ok());
     let all: BTreeSet<BookieId> = record.segments.into_values().flatten().chain(known).collect();
-    // Asked for the newest entry of a ledger that it has deleted, a bookie says that the id is taken. Asked
-    // for any other, that the ledger is gone.
+    // The read requests entry 0. For a deleted ledger, a bookie answers a read of the newest entry with "id
+    // in use", and a read of any specific entry with `NoLedger`.
     let words = all.iter().map(|bookie| read(client, bookie, ledger, Some(EntryId(0))));
     Ok(join_all(words).await.iter().all(|answer| matches!(answer, Some((Code::NoLedger, _)))))
 }
@@ -247,8 +257,8 @@ fn is_named(record: &LedgerMetadata, bookie: &BookieId) -> bool {
     record.segments.values().any(|ensemble| ensemble.contains(bookie))
 }
 
-/// Whether bookies know ids that the metadata store has yet to give out. Asked once, with the first id: later
-/// the ids themselves show it.
+/// Returns whether the id counter has been reset, which shows as bookies having ids that are not yet
+/// allocated. The check runs once, with the first id; a later reset shows in the allocated ids themselves.
 async fn is_behind(client: &Client, id: LedgerId) -> Result<bool, LedgerError> {
     if client.reused_ids().has_looked_ahead.load(Ordering::Relaxed) {
         return Ok(false);
@@ -263,14 +273,15 @@ async fn is_behind(client: &Client, id: LedgerId) -> Result<bool, LedgerError> {
         client.reused_ids().has_looked_ahead.store(true, Ordering::Relaxed);
     }
     match words.iter().filter(|(_, word)| *word == Word::Taken).map(|(later, _)| *later).max() {
-        // Another client may have been given that id meanwhile: then the next one is above it.
+        // Another client may have just allocated that id legitimately. In that case the next id from the
+        // counter is higher.
         Some(known) => Ok(client.ids().take().await? <= known),
         None => Ok(false),
     }
 }
 
-/// Ids after this one at growing distances. If ledgers were created since the backup, some of these are among
-/// them, even if the first were deleted.
+/// Returns a sample of the ids after `id`, at growing distances. If ledgers were created after the backup,
+/// the sample hits some of them even if the earliest were deleted.
 fn to_come(id: LedgerId) -> impl Iterator<Item = LedgerId> {
     let end = (id.0 >> 32 << 32) + i32::MAX as u64;
     let distances = std::iter::successors(Some(1_u64), |distance| Some(distance + 1 + distance / 32));

@@ -1,4 +1,4 @@
-//! Sends entries to the bookies of an ensemble, for writers and recoveries.
+//! Sends entries to the bookies of an ensemble on behalf of a writer or a recovery.
 
 use crate::connection::{Add, AddDone, AddReply, Connection, ENTRY_OVERHEAD, Load};
 use crate::pool::Pool;
@@ -13,14 +13,15 @@ use magnetar_proto_bookkeeper::{BookieId, master_key};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Outcomes taken from the channel at once.
+/// Maximum number of add outcomes that are received from the channel in one call.
 const OUTCOMES_MAX: usize = 1024;
-/// Heads of entries are cut from blocks, so that not every entry allocates. The first block is small, for most ledgers are
-/// written now and then; each is twice as large as the one before it.
+/// Size of the first buffer for encoded add headers. Headers share a buffer to avoid one allocation per
+/// entry. The first buffer is small because most ledgers are written rarely, and each later buffer doubles in
+/// size.
 const HEADS_BYTES_MIN: usize = 512;
 const HEADS_BYTES_MAX: usize = 32 * 1024;
 
-/// The ensemble as connections, and the way back from them.
+/// The connections to a ledger's current ensemble, and the channel on which the outcomes of adds arrive.
 pub(crate) struct Sending {
     ledger: LedgerId,
     flags: Flags,
@@ -29,30 +30,32 @@ pub(crate) struct Sending {
     pool: Pool,
     slots: Vec<Slot>,
     heads: BytesMut,
-    /// Size of the last block.
+    /// Size of the most recently allocated header buffer.
     heads_bytes: usize,
-    /// The head encoded last: the bookies of a write set share it.
+    /// The most recently encoded add header, which is reused for all bookies of the entry's write set.
     last_head: Option<(EntryId, Bytes)>,
     done_sender: mpsc::UnboundedSender<AddDone>,
-    /// Bounded by what the bookies' connections have outstanding.
+    /// The receiver of add outcomes. Its length is bounded by the adds that are outstanding on the bookie
+    /// connections.
     done: mpsc::UnboundedReceiver<AddDone>,
     received: Vec<AddDone>,
     load: Arc<Load>,
-    /// This writer's part of the load.
+    /// Number of bytes that this writer currently contributes to the client-wide in-flight total.
     counted: usize,
 }
 
-/// A place in the ensemble. `generation` rises when its bookie is replaced: older answers do not count.
+/// One position in the ensemble. `generation` is incremented when the bookie is replaced, so that responses
+/// from the previous bookie are ignored.
 struct Slot {
     bookie: BookieId,
     connection: Connection,
     generation: u64,
-    /// Payload bytes that this bookie was sent and has not answered.
+    /// Payload bytes that were sent to this bookie and have no response yet.
     unanswered: usize,
 }
 
 impl Sending {
-    /// To the last ensemble of `record`.
+    /// Creates a sender for the ensemble of the last segment in `record`.
     pub(crate) fn new(pool: Pool, ledger: LedgerId, record: &LedgerMetadata, flags: Flags) -> Self {
         let (done_sender, done) = mpsc::unbounded_channel();
         let slot = |bookie: &BookieId| Slot {
@@ -79,22 +82,23 @@ impl Sending {
         }
     }
 
-    /// The digest of the ledger's entries.
+    /// Returns the digest that protects the ledger's entries.
     pub(crate) fn digest(&self) -> &Digest {
         &self.digest
     }
 
-    /// The bookies by slot.
+    /// Returns the current bookies in slot order.
     pub(crate) fn ensemble(&self) -> Vec<BookieId> {
         self.slots.iter().map(|slot| slot.bookie.clone()).collect()
     }
 
-    /// Payload bytes that wait for the slowest bookie, acknowledged by the others or not.
+    /// Returns the largest number of payload bytes that any one bookie has not yet responded to, including
+    /// entries that an ack quorum has already acknowledged.
     pub(crate) fn unanswered_bytes(&self) -> usize {
         self.slots.iter().map(|slot| slot.unanswered).max().unwrap_or(0)
     }
 
-    /// Slots whose bookies are set aside for being slow, while there is anything that they have not answered.
+    /// Returns the slots whose bookie is quarantined as slow and has outstanding adds.
     pub(crate) fn slow_slots(&self) -> Slots {
         let mut slots = Slots::NONE;
         let slow = self.pool.slow();
@@ -106,7 +110,7 @@ impl Sending {
         slots
     }
 
-    /// Puts other bookies into `changed` slots.
+    /// Switches each slot in `changed` to the bookie that `ensemble` has in that slot.
     pub(crate) fn replace(&mut self, changed: Slots, ensemble: &[BookieId]) {
         for slot in changed.iter() {
             let bookie = ensemble[slot].clone();
@@ -115,14 +119,15 @@ impl Sending {
         }
     }
 
-    /// Counts what the machine has in flight; before it is sent, and when some of it is acknowledged.
+    /// Updates this writer's share of the client-wide in-flight bytes. Must be called before entries are sent
+    /// and after entries are acknowledged.
     pub(crate) fn count(&mut self, machine: &WriterMachine) {
         let overhead = machine.in_flight_entries().saturating_mul(ENTRY_OVERHEAD);
         let bytes = usize::try_from(machine.in_flight_bytes()).unwrap_or(usize::MAX);
         self.count_as(bytes.saturating_add(overhead));
     }
 
-    /// Queues an entry for the bookie in a slot. Never blocks.
+    /// Queues an entry for the bookie in `slot`. Never blocks.
     pub(crate) fn send(&mut self, slot: usize, entry: PendingEntry) {
         self.pool.note_activity();
         let head = self.head_of(&entry);
@@ -133,12 +138,13 @@ impl Sending {
         connection.add(Add { ledger: self.ledger, entry: entry.id, head, payload: entry.payload, reply });
     }
 
-    /// Resolves when outcomes have come; [`tell`](Self::tell) hands them on. Cancel-safe.
+    /// Waits for add outcomes and buffers them for [`apply_outcomes`](Self::apply_outcomes). Cancel-safe.
     pub(crate) async fn outcomes(&mut self) {
         self.done.recv_many(&mut self.received, OUTCOMES_MAX).await;
     }
 
-    /// Hands the outcomes that have come to the machine, but for those of bookies that have been replaced.
+    /// Passes the buffered add outcomes to the writer state machine. Outcomes from bookies that have since
+    /// been replaced are discarded.
     pub(crate) fn tell(&mut self, machine: &mut WriterMachine) {
         for done in self.received.drain(..) {
             let slot = &mut self.slots[done.slot];
@@ -186,15 +192,16 @@ impl Sending {
 }
 
 impl Drop for Sending {
-    /// Entries that the bookies have not answered still count as in flight after the writer has ended: the
-    /// bookies are not slower for it.
+    /// Keeps this writer's bytes counted as in flight until its outstanding adds complete. Otherwise the
+    /// bookies would appear to lag as soon as the writer is dropped.
     fn drop(&mut self) {
         let (load, counted) = (self.load.clone(), self.counted);
         let (_, closed) = mpsc::unbounded_channel();
         let mut done = std::mem::replace(&mut self.done, closed);
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if counted > 0 => drop(runtime.spawn(async move {
-                // Ends with the last add's reply; each has its outcome within the connection's patience.
+                // The loop ends after the last add's outcome. Every add has an outcome within the
+                // connection's response timeout.
                 while done.recv().await.is_some() {}
                 load.change(counted, 0);
             })),

@@ -1,4 +1,4 @@
-//! What readers know of a ledger: the bookies of its entries, and the last entry that may be read.
+//! Holds the ledger state that readers need: the ensembles and the last readable entry.
 
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
@@ -6,12 +6,13 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// Written by the ledger's writer while there is one in this process, read by readers.
+/// The state that a ledger's readers share. If the ledger's writer is in this process, the writer keeps it up
+/// to date.
 pub(crate) struct View {
     record: RwLock<Arc<LedgerMetadata>>,
-    /// The last entry that may be read, as on the wire; only rises.
+    /// The last readable entry id, or -1 if there is none. The value never decreases.
     last_entry: AtomicI64,
-    /// Payload bytes up to it.
+    /// Total payload bytes up to and including the last readable entry.
     length: AtomicU64,
 }
 
@@ -43,6 +44,6 @@ impl View {
     pub(crate) fn advance(&self, last_entry: EntryId, length: u64) {
         self.length.store(length, Ordering::Relaxed);
         let before = self.last_entry.swap(last_entry.to_wire(), Ordering::AcqRel);
-        assert!(before <= last_entry.to_wire(), "the last add confirmed never goes back");
+        assert!(before <= last_entry.to_wire(), "the last add confirmed must never move backwards");
     }
 }

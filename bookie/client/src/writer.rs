@@ -1,4 +1,4 @@
-//! Writes a ledger: connects [`WriterMachine`] to the bookies and the metadata store.
+//! Writes a ledger by connecting [`WriterMachine`] to the bookies and the metadata store.
 
 use crate::client::Client;
 use crate::ensemble_change::{self, AwaitsMetadata, Change};
@@ -22,39 +22,41 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 
-/// What has happened to a writer.
+/// An event that a ledger's writer reports to its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Every entry up to `last` is acknowledged: durable on Qa bookies, and found by every later reader.
+    /// Every entry up to `last` is acknowledged: it is durable on an ack quorum, and every later reader finds
+    /// it.
     Confirmed {
-        /// The last add confirmed. Rises from event to event.
+        /// The last add confirmed. It increases with every event.
         last: EntryId,
     },
-    /// The writer has ended; the fate of what was not confirmed is unknown. Final.
+    /// The writer has failed permanently. Unconfirmed entries may or may not be in the ledger.
     Failed(LedgerError),
 }
 
-/// How a ledger ended.
+/// The last entry and the length of a closed ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosedLedger {
-    /// `None`: it has no entries.
+    /// The ledger's last entry, or `None` if the ledger is empty.
     pub last_entry: Option<EntryId>,
-    /// Sum of the payloads in bytes.
+    /// Total payload bytes of all entries.
     pub length: u64,
 }
 
-/// The only writer of an open ledger. Dropped without [`close`](Self::close), it leaves the ledger open, to be recovered.
+/// The only writer of an open ledger. Dropping it without calling [`close`](Self::close) leaves the ledger
+/// open until it is recovered.
 pub struct Writer {
     client: Client,
     id: LedgerId,
     machine: WriterMachine,
     current: Versioned,
-    /// What readers of this ledger see; written only here.
+    /// The metadata and last add confirmed that this writer publishes to the ledger's readers.
     view: Arc<View>,
     sending: Sending,
     change: Option<BoxFuture<'static, Change>>,
     awaits_metadata: AwaitsMetadata,
-    /// Until a change is tried again that was put off.
+    /// A future that resolves when a postponed ensemble change should be retried.
     postponed: Option<BoxFuture<'static, ()>>,
     directory: BookieDirectory,
     slow: watch::Receiver<u64>,
@@ -79,24 +81,25 @@ impl Writer {
         }
     }
 
-    /// The ledger.
+    /// Returns the id of the ledger.
     pub fn id(&self) -> LedgerId {
         self.id
     }
 
-    /// Takes an entry, gives it the next id and sends it to its bookies. Never blocks and never copies the payload. Whether
-    /// and when the entry is acknowledged shows in [`next`](Self::next).
+    /// Assigns the next entry id to the payload and sends the entry to its write set. Never blocks and never
+    /// copies the payload. [`next`](Self::next) reports when the entry is acknowledged.
     ///
-    /// While as many bytes wait to be acknowledged as [`ClientConfig::ledger_bytes_max`](crate::ClientConfig) allows, the
-    /// error is [`LedgerError::Busy`]; every other error is final.
+    /// Returns [`LedgerError::Busy`] if the unacknowledged bytes would exceed
+    /// [`ClientConfig::ledger_bytes_max`](crate::ClientConfig). Every other error is permanent.
     pub fn append(&mut self, payload: Bytes) -> Result<EntryId, AppendError> {
         self.append_parts(None, payload)
     }
 
-    /// [`append`](Self::append) for an entry that begins with a short `prefix`. Readers get both as one.
+    /// Appends an entry that consists of a short `prefix` followed by `payload`, like
+    /// [`append`](Self::append). Readers receive the two parts as one payload.
     pub fn append_parts(&mut self, prefix: Option<Bytes>, payload: Bytes) -> Result<EntryId, AppendError> {
         let in_flight_bytes = self.in_flight_bytes();
-        // An entry alone is always taken, however large.
+        // When nothing is in flight, an entry of any size is accepted.
         if in_flight_bytes > 0 && in_flight_bytes + payload.len() > self.client.config().ledger_bytes_max {
             let awaiting_metadata = self.awaits_metadata.load(Ordering::Relaxed);
             let error = LedgerError::Busy { ledger: self.id, in_flight_bytes, awaiting_metadata };
@@ -112,8 +115,8 @@ impl Writer {
         }
     }
 
-    /// The next thing that has happened; pending while nothing does. Cancel-safe. Must be polled for entries to be
-    /// acknowledged.
+    /// Waits for the next acknowledgement or failure. The caller must keep polling this, or no entries are
+    /// acknowledged. Cancel-safe.
     pub async fn next(&mut self) -> Event {
         loop {
             if let Some(failure) = self.machine.failure() {
@@ -137,46 +140,49 @@ impl Writer {
         }
     }
 
-    /// Every entry up to this one is acknowledged.
+    /// Returns the last add confirmed (LAC): every entry up to this one is acknowledged.
     pub fn last_add_confirmed(&self) -> Option<EntryId> {
         self.machine.last_add_confirmed()
     }
 
-    /// The last entry taken.
+    /// Returns the last add pushed (LAP): the id of the last appended entry, whether or not it is
+    /// acknowledged.
     pub fn last_add_pushed(&self) -> Option<EntryId> {
         self.machine.last_add_pushed()
     }
 
-    /// Payload bytes that are kept: not acknowledged, or acknowledged while the ensemble changes and to be sent to its new
-    /// bookies as well.
+    /// Returns the payload bytes that the writer holds in memory. These are the unacknowledged entries, plus
+    /// entries that were acknowledged during an ensemble change and must still be sent to the new bookies.
     pub fn in_flight_bytes(&self) -> usize {
         usize::try_from(self.machine.in_flight_bytes()).unwrap_or(usize::MAX)
     }
 
-    /// Payload bytes that the slowest bookie of the ensemble has not answered, acknowledged by the others or not. Over all
-    /// ledgers a bookie lags behind by at most [`ClientConfig::lag_bytes_max`](crate::ClientConfig); then its adds fail.
+    /// Returns the payload bytes that the slowest bookie of the ensemble has not yet responded to, including
+    /// entries that are already acknowledged. Adds to a bookie fail once it lags by more than
+    /// [`ClientConfig::lag_bytes_max`](crate::ClientConfig) over all ledgers.
     pub fn unanswered_bytes(&self) -> usize {
         self.sending.unanswered_bytes()
     }
 
-    /// Payload bytes taken.
+    /// Returns the total payload bytes of all appended entries, whether or not they are acknowledged.
     pub fn length(&self) -> u64 {
         self.machine.length()
     }
 
-    /// A reader of the acknowledged entries, which follows this writer: its last entry is the last add confirmed that
+    /// Returns a reader that follows this writer. The reader's last entry is the last add confirmed that
     /// [`next`](Self::next) has reported.
     pub fn reader(&self) -> Reader {
         let digest = self.sending.digest().clone();
         Reader::new(self.client.clone(), self.id, self.machine.quorum(), digest, self.view.clone())
     }
 
-    /// Closes the ledger at the last add confirmed. Entries that are not acknowledged are given up: wait for
-    /// them first. Fails with [`LedgerError::Fenced`] if another client has recovered the ledger to another
-    /// end.
+    /// Closes the ledger at the last add confirmed. Unacknowledged entries are discarded, so the caller
+    /// should wait for them first. Fails with [`LedgerError::Fenced`] if another client is recovering the
+    /// ledger or has closed it at a different entry.
     pub async fn close(mut self) -> Result<ClosedLedger, LedgerError> {
         if let Some(change) = self.change.take() {
-            // It holds the newer version of the record, and its new bookies get what was acknowledged meanwhile.
+            // The ensemble change must finish first: it has the newer metadata version, and its new bookies
+            // must receive the entries that were acknowledged in the meantime.
             self.on_change(change.await);
             self.act();
         }
@@ -190,9 +196,10 @@ impl Writer {
         Ok(closed)
     }
 
-    /// The operation by which [`close`](Self::close) would close the ledger, for a transaction of the caller,
-    /// with the end of the ledger. After it is applied, drop the writer; if it is refused, `close` tells why.
-    /// `None` while entries are not acknowledged or the ensemble changes.
+    /// Returns the ledger's final state and the metadata operation that closes it, so that the caller can
+    /// close the ledger in its own transaction. Drop the writer after the operation is applied. If the
+    /// operation is rejected, [`close`](Self::close) returns the reason. Returns `None` if entries are
+    /// unacknowledged, the ensemble is changing or the writer has failed.
     pub fn closing(&self) -> Option<(ClosedLedger, Op)> {
         let all = self.machine.last_add_confirmed() == self.machine.last_add_pushed();
         if !all || self.change.is_some() || self.machine.failure().is_some() {
@@ -209,7 +216,7 @@ impl Writer {
         let last_entry = self.machine.last_add_confirmed();
         assert!(
             last_entry >= self.reported,
-            "a ledger does not end before an entry that was reported as confirmed"
+            "a ledger must not be closed before an entry that was reported as confirmed"
         );
         ClosedLedger { last_entry, length: self.machine.confirmed_length() }
     }
@@ -232,10 +239,11 @@ impl Writer {
         }
     }
 
-    /// Bookies of the ensemble may be far slower than their peers, or no longer.
+    /// Requests the replacement of quarantined bookies in the ensemble, subject to the client-wide rate
+    /// limit. Called when the set of slow bookies may have changed.
     fn replace_slow(&mut self) {
         if self.postponed.is_none() {
-            // One that was taken back is a candidate again.
+            // A bookie that left quarantine may now be available as a replacement.
             self.machine.on_bookies_changed();
         }
         for slot in self.sending.slow_slots().iter() {
@@ -267,13 +275,14 @@ impl Writer {
             WriterFailure::Unauthorized => LedgerError::Unauthorized(self.id),
             WriterFailure::OutOfReach => LedgerError::NotEnoughBookies {
                 ledger: self.id,
-                reason: "an entry cannot reach its ack quorum, and no other bookie is writable".into(),
+                reason: "an entry cannot reach its ack quorum, and no replacement bookie is writable".into(),
             },
         }
     }
 }
 
-/// Resolves when what runs has ended, and takes it out; pending while nothing does. Cancel-safe.
+/// Awaits the future in `running`, clears the option and returns the output. Never resolves if the option is
+/// `None`. Cancel-safe.
 async fn finished<T>(running: &mut Option<BoxFuture<'static, T>>) -> T {
     match running {
         Some(future) => {
@@ -285,7 +294,7 @@ async fn finished<T>(running: &mut Option<BoxFuture<'static, T>>) -> T {
     }
 }
 
-/// Resolves when there may be other slow bookies. Cancel-safe.
+/// Waits until the set of slow bookies may have changed. Cancel-safe.
 async fn looked(slow: &mut watch::Receiver<u64>) {
     if slow.changed().await.is_err() {
         std::future::pending::<()>().await;

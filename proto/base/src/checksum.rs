@@ -1,30 +1,33 @@
-//! The checksums and hashes that peers compute too: a different value here is a protocol error there.
+//! Computes the checksums and hashes that the protocols specify. Peers compute the same values, so any change
+//! breaks compatibility.
 
 use crc_fast::{CrcAlgorithm, Digest, checksum};
 
-/// CRC-32C (Castagnoli): Pulsar's frame checksum and BookKeeper's default entry digest.
+/// Computes CRC-32C (Castagnoli), which is Pulsar's frame checksum and BookKeeper's default entry digest.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     truncate(checksum(CrcAlgorithm::Crc32Iscsi, bytes))
 }
 
-/// CRC-32C of the parts in order, as if they were one slice.
+/// Computes the CRC-32C of the concatenation of `parts`.
 pub fn crc32c_parts(parts: &[&[u8]]) -> u32 {
     of_parts(CrcAlgorithm::Crc32Iscsi, parts)
 }
 
-/// CRC-32 (IEEE, zlib's): where a topic falls in its namespace's bundles, and BookKeeper's older entry digest.
+/// Computes CRC-32 (IEEE, as in zlib), which maps a topic to a namespace bundle and is BookKeeper's older
+/// entry digest.
 pub fn crc32(bytes: &[u8]) -> u32 {
     truncate(checksum(CrcAlgorithm::Crc32IsoHdlc, bytes))
 }
 
-/// CRC-32 of the parts in order, as if they were one slice.
+/// Computes the CRC-32 of the concatenation of `parts`.
 pub fn crc32_parts(parts: &[&[u8]]) -> u32 {
     of_parts(CrcAlgorithm::Crc32IsoHdlc, parts)
 }
 
-/// 32-bit Murmur3 (x86) with seed 0: hashes of message keys. Callers clear the sign bit where Pulsar does.
+/// Computes 32-bit Murmur3 (x86) with seed 0, the hash for message keys. Callers must clear the sign bit
+/// where Pulsar does.
 pub fn murmur3_32(bytes: &[u8]) -> u32 {
-    murmur3::murmur3_32(&mut &*bytes, 0).expect("a slice is a reader that cannot fail")
+    murmur3::murmur3_32(&mut &*bytes, 0).expect("reading from a slice cannot fail")
 }
 
 fn of_parts(algorithm: CrcAlgorithm, parts: &[&[u8]]) -> u32 {
@@ -35,7 +38,8 @@ fn of_parts(algorithm: CrcAlgorithm, parts: &[&[u8]]) -> u32 {
     truncate(digest.finalize())
 }
 
-/// The library returns all widths as 64 bits; both algorithms here have 32.
+/// Narrows a checksum to 32 bits. The CRC library returns a `u64` for every algorithm, including the 32-bit
+/// ones used here.
 fn truncate(value: u64) -> u32 {
     value as u32
 }

@@ -1,34 +1,35 @@
-//! Identifiers that both protocols share: a ledger, an entry in it, and the pair, which is a position.
+//! Defines the identifiers that Pulsar and BookKeeper share: ledger ids, entry ids and positions.
 //!
-//! On the wire they are signed 64-bit values of which the negative ones are sentinels ("none", "latest"). Here a negative
-//! value cannot be expressed: the codecs turn sentinels into `None`.
+//! On the wire, ids are signed 64-bit integers whose negative values are sentinels such as "none" or
+//! "latest". These types do not represent sentinels; the codecs convert them to `None`.
 
 use std::fmt;
 
-/// A ledger: an append-only sequence of entries with one writer. Below 2^63.
+/// The id of a ledger, which is an append-only sequence of entries with one writer. The value is below 2^63.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LedgerId(pub u64);
 
-/// The index of an entry in its ledger, from 0 and without gaps. Below 2^63.
+/// The index of an entry in its ledger. Entry ids start at 0, have no gaps and are below 2^63.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId(pub u64);
 
-/// An entry's address. The order is that of the log only among ledgers whose ids ascend, as those of one managed ledger do.
+/// The address of an entry: a ledger id and an entry id. Positions sort in log order only if ledger ids
+/// ascend, as they do within one managed ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     /// The ledger that holds the entry.
     pub ledger_id: LedgerId,
-    /// The entry in that ledger.
+    /// The entry's id within the ledger.
     pub entry_id: EntryId,
 }
 
 impl LedgerId {
-    /// The signed form used on the wire.
+    /// Returns the id as the signed integer that is used on the wire.
     pub const fn to_wire(self) -> i64 {
         self.0 as i64
     }
 
-    /// `None` for a negative value.
+    /// Converts a signed wire value to a ledger id. Returns `None` if the value is negative.
     pub const fn from_wire(value: i64) -> Option<Self> {
         if value < 0 { None } else { Some(Self(value as u64)) }
     }
@@ -38,31 +39,32 @@ impl EntryId {
     /// The first entry of any ledger.
     pub const ZERO: Self = Self(0);
 
-    /// The wire's way to say 'no entry': the last add confirmed of a ledger without entries, or a read of the newest one.
+    /// The wire value for "no entry". It is the last add confirmed of an empty ledger, and in a read it
+    /// requests the newest entry.
     pub const NONE_ON_WIRE: i64 = -1;
 
-    /// The signed form used on the wire.
+    /// Returns the id as the signed integer that is used on the wire.
     pub const fn to_wire(self) -> i64 {
         self.0 as i64
     }
 
-    /// `None` for a negative value.
+    /// Converts a signed wire value to an entry id. Returns `None` if the value is negative.
     pub const fn from_wire(value: i64) -> Option<Self> {
         if value < 0 { None } else { Some(Self(value as u64)) }
     }
 
-    /// The wire form of an entry that may be absent: -1 for `None`.
+    /// Returns the wire value of an optional entry id, which is -1 for `None`.
     pub fn option_to_wire(entry: Option<Self>) -> i64 {
         entry.map_or(Self::NONE_ON_WIRE, Self::to_wire)
     }
 
-    /// The entry after this one.
+    /// Returns the id of the next entry.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The entry before this one; `None` before the first.
+    /// Returns the id of the previous entry, or `None` for entry 0.
     pub const fn prev(self) -> Option<Self> {
         match self.0.checked_sub(1) {
             Some(value) => Some(Self(value)),
@@ -72,7 +74,7 @@ impl EntryId {
 }
 
 impl Position {
-    /// The position of `entry_id` in `ledger_id`.
+    /// Creates the position of entry `entry_id` in ledger `ledger_id`.
     pub const fn new(ledger_id: LedgerId, entry_id: EntryId) -> Self {
         Self { ledger_id, entry_id }
     }
@@ -90,7 +92,7 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// `ledger:entry`.
+/// Formats the position as `ledger:entry`.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.ledger_id, self.entry_id)

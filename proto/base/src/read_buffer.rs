@@ -1,36 +1,40 @@
-//! Takes length-prefixed frames from a read buffer, for the decoders of both protocols.
+//! Splits length-prefixed frames off a read buffer, for the Pulsar and BookKeeper decoders.
 
 use bytes::{Bytes, BytesMut};
 
-/// Width of the big-endian length prefix, which does not count itself.
+/// Size of a frame's big-endian length prefix. The length value does not include the prefix.
 pub const PREFIX_BYTES: usize = 4;
 
-/// Room to offer the next read when no frame is half received: many small frames then arrive with one system call.
+/// Minimum capacity to reserve when the read buffer grows, so that one system call can read many small
+/// frames.
 const READ_CHUNK_BYTES: usize = 32 * 1024;
 
-/// Below this much spare room the buffer is grown. Far smaller than the chunk, so that growing stays rare.
+/// The spare capacity below which the read buffer grows. It is much smaller than `READ_CHUNK_BYTES`, so that
+/// the buffer grows rarely.
 const MIN_SPARE_BYTES: usize = 4 * 1024;
 
-/// The peer announced a frame (or in it a command) larger than the connection allows. Nothing was allocated for it.
+/// The error when a peer announces a frame or command that exceeds the connection's size limit. No memory is
+/// allocated for such a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("frame or command of {size} bytes exceeds the limit of {max}")]
 pub struct FrameTooLarge {
-    /// Announced size, without the prefix.
+    /// The announced size in bytes, excluding the length prefix.
     pub size: usize,
-    /// The limit.
+    /// The maximum allowed size in bytes.
     pub max: usize,
 }
 
-/// What a read buffer begins with.
+/// The result of trying to split one frame off a read buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// A frame, without its prefix, taken from the buffer as a slice of it.
+    /// A complete frame without its length prefix. It shares the buffer's memory.
     Frame(Bytes),
-    /// So many bytes of the announced frame are still to come; 0 when not even its length is there.
+    /// The frame is incomplete, and this many more bytes are needed. The value is 0 if the length prefix
+    /// itself is incomplete.
     Missing(usize),
 }
 
-/// Takes the next frame from `buf`; makes no room for what is missing.
+/// Splits the next frame off `buf`. Does not reserve capacity for an incomplete frame.
 pub fn split_frame(buf: &mut BytesMut, max: usize) -> Result<Next, FrameTooLarge> {
     let Some(prefix) = buf.first_chunk::<PREFIX_BYTES>() else { return Ok(Next::Missing(0)) };
     let size = u32::from_be_bytes(*prefix) as usize;
@@ -46,8 +50,9 @@ pub fn split_frame(buf: &mut BytesMut, max: usize) -> Result<Next, FrameTooLarge
     Ok(Next::Frame(frame))
 }
 
-/// Takes the next frame, without its prefix, as a slice of `buf`. `None`: more bytes are needed, and `buf` has room for
-/// them: for the rest of the announced frame, which is at most `max`, or for a chunk.
+/// Splits the next frame off `buf` without copying, and strips its length prefix. Returns `None` if more
+/// bytes are needed. In that case `buf` has been grown to fit the rest of the frame, which is at most `max`
+/// bytes, or one read chunk.
 pub fn take_frame(buf: &mut BytesMut, max: usize) -> Result<Option<Bytes>, FrameTooLarge> {
     match split_frame(buf, max)? {
         Next::Frame(frame) => Ok(Some(frame)),

@@ -1,30 +1,34 @@
-//! A bookie's identity: opaque text, by default `host:port`.
+//! Defines the bookie id, an opaque string that defaults to `host:port`.
 
 use std::fmt;
 use std::ops::Deref;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longer ids are refused: they become a file name and a metadata key.
+/// Maximum length of a bookie id, which is used as a file name and in metadata keys.
 const MAX_BYTES: usize = 255;
 
-/// The name of a directory among the registered bookies.
+/// A name that cannot be a bookie id, because read-only bookies register in a directory with this name.
 const RESERVED: &str = "readonly";
 
-/// A valid bookie id. Cheap to clone.
+/// A validated bookie id. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BookieId(Arc<str>);
 
-/// The text is no bookie id.
+/// The error when a string is not a valid bookie id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no bookie id: use letters, digits and . - _ :, but not {RESERVED:?}")]
+#[error(
+    "{text:?} is not a valid bookie id: use 1 to 255 letters, digits or . - _ : characters, and not the \
+     reserved name {RESERVED:?}"
+)]
 pub struct InvalidBookieId {
-    /// The offending text.
+    /// The rejected string.
     pub text: String,
 }
 
 impl BookieId {
-    /// Accepts upstream's character set: letters, digits, `.`, `-`, and everything between `:` and `_` in ASCII.
+    /// Validates a bookie id. The allowed characters are those of Apache BookKeeper: letters, digits, `.`,
+    /// `-`, and the ASCII range from `:` to `_`.
     pub fn new(text: &str) -> Result<Self, InvalidBookieId> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':'..=b'_');
         let valid =
@@ -32,7 +36,7 @@ impl BookieId {
         if valid { Ok(Self(text.into())) } else { Err(InvalidBookieId { text: text.to_owned() }) }
     }
 
-    /// The id as text.
+    /// Returns the id as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }

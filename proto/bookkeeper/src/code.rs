@@ -1,37 +1,39 @@
-//! A bookie's answer codes and their numbers in both protocol versions. The only place that maps them.
+//! Defines a bookie's response codes, and is the only place that maps them to their numbers in protocol
+//! versions 2 and 3.
 
 use super::v3::StatusCode;
 
-/// What a bookie says about a request.
+/// The status code in a bookie's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Code {
-    /// Done.
+    /// The request succeeded.
     Ok,
-    /// Proof of absence: this bookie never stored an entry of the ledger, nor fenced it.
+    /// The bookie has never stored an entry of the ledger or fenced it. Clients treat this as proof of
+    /// absence.
     NoLedger,
-    /// Proof of absence: this bookie does not have the entry.
+    /// The bookie does not have the entry. Clients treat this as proof of absence.
     NoEntry,
-    /// The request makes no sense.
+    /// The request is malformed or unsupported.
     BadRequest,
-    /// Failed; nothing can be concluded about what is stored.
+    /// The request failed. The client cannot conclude anything about what the bookie stores.
     Io,
-    /// Wrong master key, or not authenticated.
+    /// The master key is wrong, or the client is not authenticated.
     Unauthorized,
-    /// The protocol version is not spoken.
+    /// The bookie does not support the request's protocol version.
     BadVersion,
-    /// The ledger takes no more entries from its writer.
+    /// The ledger is fenced, so the bookie rejects further entries from its writer.
     Fenced,
-    /// The bookie takes no entries.
+    /// The bookie is read-only and rejects adds.
     ReadOnly,
-    /// Overloaded; the request was not started.
+    /// The bookie is overloaded and did not start the request.
     TooManyRequests,
-    /// The bookie lost data and does not yet know what; an absence would be no proof.
+    /// The bookie has lost data and does not yet know which, so it cannot prove that an entry is absent.
     UnknownLedgerState,
 }
 
 impl Code {
-    /// The number in version 2. There is none for an unknown ledger state: upstream's client closes the connection on it,
-    /// so it travels as an I/O error, which quorum logic treats alike.
+    /// Returns the code's number in protocol version 2. `UnknownLedgerState` is sent as an I/O error, because
+    /// Apache's client closes the connection on its own number. The quorum logic treats both codes alike.
     pub const fn to_v2(self) -> i32 {
         match self {
             Self::Ok => 0,
@@ -47,7 +49,8 @@ impl Code {
         }
     }
 
-    /// A number this version of the protocol does not have is a failure from which nothing follows: [`Code::Io`].
+    /// Converts a protocol version 2 number to a code. An unknown number becomes [`Code::Io`], which proves
+    /// nothing about stored data.
     pub const fn from_v2(number: i32) -> Self {
         match number {
             0 => Self::Ok,
@@ -64,7 +67,7 @@ impl Code {
         }
     }
 
-    /// The status in version 3.
+    /// Returns the equivalent status code of protocol version 3.
     pub const fn to_v3(self) -> StatusCode {
         match self {
             Self::Ok => StatusCode::Eok,
@@ -81,7 +84,8 @@ impl Code {
         }
     }
 
-    /// The raw status of a version 3 message. An unknown number is [`Code::Io`], as in version 2.
+    /// Converts a protocol version 3 status number to a code. An unknown number becomes [`Code::Io`], as in
+    /// version 2.
     pub fn from_v3(number: i32) -> Self {
         match StatusCode::try_from(number) {
             Ok(StatusCode::Eok) => Self::Ok,

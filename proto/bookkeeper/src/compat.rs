@@ -1,4 +1,4 @@
-//! Items that release ec3e3f6 made public and that the product does not use.
+//! Keeps the items that release ec3e3f6 made public and that the product does not use.
 //!
 //! Only code written against that release uses this module, through re-exports at the released paths.
 
@@ -11,12 +11,12 @@ use crate::entry::{Digest, DigestMismatch};
 #[deprecated(note = "`magnetar_common::bookies` reads and writes the registrations")]
 pub const BOOKIE_RPC_PROTOCOL: &str = "bookie-rpc";
 
-/// The ledger id and the entry id that precede the digest of an explicit LAC.
+/// Size of the ledger id and the entry id that precede the digest of an explicit LAC.
 const LAC_HEADER_BYTES: usize = 16;
 
 impl Digest {
     /// Returns the body of an explicit LAC write.
-    #[deprecated(note = "the ledger client writes no explicit LAC")]
+    #[deprecated(note = "the ledger client does not write explicit LACs")]
     pub fn seal_lac(&self, ledger_id: LedgerId, lac: EntryId) -> Bytes {
         let mut body = [ledger_id.to_wire().to_be_bytes(), lac.to_wire().to_be_bytes()].concat();
         body.resize(LAC_HEADER_BYTES + self.digest_type().digest_bytes(), 0);
@@ -26,7 +26,7 @@ impl Digest {
     }
 
     /// Verifies the body of an explicit LAC write and returns its LAC, if it has one.
-    #[deprecated(note = "the ledger client reads no explicit LAC")]
+    #[deprecated(note = "the ledger client does not read explicit LACs")]
     pub fn open_lac(&self, blob: &[u8], expect_ledger: LedgerId) -> Result<Option<EntryId>, DigestMismatch> {
         if blob.len() != LAC_HEADER_BYTES + self.digest_type().digest_bytes() {
             return Err(DigestMismatch::TooShort(blob.len()));

@@ -1,5 +1,5 @@
-//! The cookie: a bookie's proof that it still has the disks it wrote to. The same text lies in each of its directories and
-//! in the metadata store.
+//! Encodes and decodes the cookie, with which a bookie verifies that it still has the disks that it wrote to.
+//! The same text is stored in each of the bookie's directories and in the metadata store.
 //!
 //! ```text
 //! 5
@@ -12,40 +12,40 @@
 
 use std::fmt::Write;
 
-/// Layout version that is written; others are refused.
+/// The cookie layout version that is written. Cookies with any other version are rejected.
 const LAYOUT_VERSION: &str = "5";
 
-/// The identity of a bookie's data.
+/// The record that ties a bookie id to its data directories and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cookie {
-    /// The bookie id.
+    /// The id of the bookie that owns the directories.
     pub bookie_id: String,
-    /// Journal directories.
+    /// The paths of the journal directories.
     pub journal_dirs: Vec<String>,
-    /// Ledger directories.
+    /// The paths of the ledger directories.
     pub ledger_dirs: Vec<String>,
-    /// Index directories, where they are not the ledger directories.
+    /// The paths of the index directories, if they differ from the ledger directories.
     pub index_dirs: Option<Vec<String>>,
-    /// The cluster, as in its INSTANCEID record.
+    /// The id of the cluster, as stored in its INSTANCEID record.
     pub instance_id: Option<String>,
 }
 
-/// The text is no cookie.
+/// An error from parsing a cookie.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CookieError {
-    /// Written by another version of the layout.
+    /// The cookie has an unsupported layout version.
     #[error("cookie layout version {0:?} is not supported (expected {LAYOUT_VERSION})")]
     Version(String),
-    /// A line is not `name: "text"`, or its text is malformed.
+    /// A line does not have the form `name: "text"`, or its value is malformed.
     #[error("malformed cookie line {0:?}")]
     Line(String),
-    /// A line is missing.
-    #[error("cookie lacks {0}")]
+    /// A required field is missing.
+    #[error("the cookie has no {0} field")]
     Missing(&'static str),
 }
 
 impl Cookie {
-    /// The cookie's text.
+    /// Encodes the cookie in BookKeeper's text format.
     pub fn encode(&self) -> String {
         let mut out = format!("{LAYOUT_VERSION}\n");
         put_line(&mut out, "bookieHost", &self.bookie_id);
@@ -60,7 +60,7 @@ impl Cookie {
         out
     }
 
-    /// Reads a cookie. Unknown lines are ignored.
+    /// Parses a cookie. Unknown fields are ignored.
     pub fn decode(text: &str) -> Result<Self, CookieError> {
         let (version, body) = text.split_once('\n').unwrap_or((text, ""));
         if version.trim_end() != LAYOUT_VERSION {

@@ -1,10 +1,10 @@
-//! The body of an entry, as the writer lays it out, bookies store it and readers check it; and the keys derived from a
+//! Defines the entry body that writers build, bookies store and readers verify, and derives keys from a
 //! ledger's password.
 //!
 //! ```text
 //! 0 ledgerId i64 | 8 entryId i64 | 16 lastAddConfirmed i64 | 24 length i64 | 32 digest[d] | 32+d payload
 //! ```
-//! The digest covers bytes 0..32 and then the payload.
+//! The digest covers bytes 0..32 followed by the payload.
 
 use bytes::{Buf, Bytes};
 use hmac::{Hmac, KeyInit, Mac};
@@ -13,71 +13,74 @@ use sha1::{Digest as _, Sha1};
 use magnetar_proto_base::checksum::{crc32_parts, crc32c_parts};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-/// Bytes in front of the digest.
+/// Size of the entry header, which precedes the digest.
 pub const HEADER_BYTES: usize = 32;
 
-/// Length of the longest digest.
+/// Size of the longest digest (HMAC-SHA-1) in bytes.
 const MAX_DIGEST_BYTES: usize = 20;
 
-/// Length of a master key.
+/// Size of a ledger's master key in bytes.
 pub const MASTER_KEY_BYTES: usize = 20;
 
-/// The header of an entry.
+/// The fixed-size header at the start of an entry body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BodyHeader {
-    /// The ledger.
+    /// The ledger that the entry belongs to.
     pub ledger_id: LedgerId,
-    /// The entry.
+    /// The entry's id within the ledger.
     pub entry_id: EntryId,
-    /// The writer's last add confirmed when it sent the entry.
+    /// The writer's last add confirmed at the time it sent this entry.
     pub last_add_confirmed: Option<EntryId>,
-    /// Payload bytes of the ledger up to and including this entry.
+    /// Total payload bytes of the ledger up to and including this entry.
     pub length: u64,
 }
 
-/// The digest of a ledger's entries. The number is the one in the ledger's metadata.
+/// The digest algorithm for a ledger's entries. The discriminant is the number that is stored in the ledger's
+/// metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DigestType {
-    /// IEEE CRC-32, in 8 bytes.
+    /// IEEE CRC-32, stored in 8 bytes.
     Crc32 = 1,
-    /// HMAC-SHA-1, in 20 bytes: the only one that a third party cannot forge.
+    /// HMAC-SHA-1, stored in 20 bytes. This is the only digest that cannot be forged without the password.
     Hmac = 2,
-    /// Castagnoli CRC, in 4 bytes: Pulsar's choice.
+    /// CRC-32C (Castagnoli), stored in 4 bytes. Pulsar uses this digest.
     Crc32c = 3,
-    /// None at all.
+    /// No digest; entries are not protected against corruption.
     Dummy = 4,
 }
 
-/// Seals and opens the entries of one ledger.
+/// A calculator that computes and verifies the digests of one ledger's entries.
 #[derive(Clone)]
 pub struct Digest {
     digest_type: DigestType,
-    /// Key of the HMAC; unused by the others.
+    /// The keyed HMAC state, which is present only for the HMAC digest type.
     mac: Option<Hmac<Sha1>>,
 }
 
-/// A header with its digest: the bytes of an entry in front of the payload.
+/// An encoded entry header followed by its digest: the bytes of an entry body that precede the payload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Sealed {
     bytes: [u8; HEADER_BYTES + MAX_DIGEST_BYTES],
     len: usize,
 }
 
-/// The bytes are not the entry that was asked for. Another replica may have it: this is never a proof of absence.
+/// The error when an entry body is corrupt or is not the requested entry. This never proves that the entry is
+/// absent, because another replica may be intact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DigestMismatch {
-    /// Shorter than a header and a digest.
+    /// The body is too short to contain a header and a digest.
     #[error("entry body of {0} bytes is too short")]
     TooShort(usize),
-    /// The digest is not that of the bytes, or of another password.
-    #[error("digest mismatch")]
+    /// The digest does not match the data, or was computed with a different password.
+    #[error("the entry's digest does not match its content")]
     Digest,
-    /// A negative or foreign ledger or entry id.
-    #[error("entry body is of another entry")]
+    /// The ledger id or entry id in the header is negative or is not the requested one.
+    #[error("the entry body has an unexpected ledger id or entry id")]
     OtherEntry,
 }
 
-/// The key that a bookie asks for with every add and fence of a ledger: proof of knowing the password.
+/// Derives a ledger's master key from its password. Bookies require the key with every add and every fencing
+/// read.
 pub fn master_key(password: &[u8]) -> [u8; MASTER_KEY_BYTES] {
     derived_key(b"ledger", password)
 }
@@ -87,7 +90,8 @@ fn derived_key(purpose: &[u8], password: &[u8]) -> [u8; MASTER_KEY_BYTES] {
 }
 
 impl BodyHeader {
-    /// Reads the header of an entry body without checking the digest: all that a bookie looks at.
+    /// Decodes the header of an entry body without verifying the digest. A bookie reads only this part of an
+    /// entry.
     pub fn decode(body: &[u8]) -> Result<Self, DigestMismatch> {
         if body.len() < HEADER_BYTES {
             return Err(DigestMismatch::TooShort(body.len()));
@@ -110,7 +114,7 @@ impl BodyHeader {
 }
 
 impl DigestType {
-    /// Length of the digest in an entry, in bytes.
+    /// Returns the size of the digest in an entry body, in bytes.
     pub const fn digest_bytes(self) -> usize {
         match self {
             Self::Crc32 => 8,
@@ -122,25 +126,27 @@ impl DigestType {
 }
 
 impl Digest {
-    /// For a ledger with this digest type and password.
+    /// Creates the digest calculator for a ledger with the given digest type and password.
     pub fn new(digest_type: DigestType, password: &[u8]) -> Self {
         let mac = (digest_type == DigestType::Hmac).then(|| {
-            Hmac::new_from_slice(&derived_key(b"mac", password)).expect("HMAC takes keys of any length")
+            Hmac::new_from_slice(&derived_key(b"mac", password)).expect("HMAC accepts keys of any length")
         });
         Self { digest_type, mac }
     }
 
-    /// The ledger's digest type.
+    /// Returns the ledger's digest type.
     pub const fn digest_type(&self) -> DigestType {
         self.digest_type
     }
 
-    /// Header and digest of an entry. The entry body is these bytes followed by the payload, unchanged.
+    /// Encodes an entry's header and computes its digest. The entry body is the result followed by the
+    /// unchanged payload.
     pub fn seal(&self, header: &BodyHeader, payload: &[u8]) -> Sealed {
         self.seal_parts(header, &[], payload)
     }
 
-    /// [`seal`](Self::seal) for a payload in two parts.
+    /// Encodes the header and digest like [`seal`](Self::seal), for a payload that consists of `prefix`
+    /// followed by `payload`.
     pub fn seal_parts(&self, header: &BodyHeader, prefix: &[u8], payload: &[u8]) -> Sealed {
         let encoded = header.encode();
         let mut bytes = [0; HEADER_BYTES + MAX_DIGEST_BYTES];
@@ -151,8 +157,8 @@ impl Digest {
         Sealed { bytes, len: HEADER_BYTES + digest_bytes }
     }
 
-    /// Checks an entry body and returns its payload, a slice of it. `expect_entry` is `None` where the newest entry was
-    /// asked for, whatever it is.
+    /// Verifies an entry body's digest and ids, and returns its header and payload without copying. Pass
+    /// `None` as `expect_entry` to accept any entry id, as for a read of the newest entry.
     pub fn open(
         &self,
         mut body: Bytes,
@@ -180,7 +186,7 @@ impl Digest {
         computed[..len] == *digest
     }
 
-    /// Writes the digest of the parts to the start of `out`; returns its length.
+    /// Writes the digest of the concatenated `parts` to the start of `out`, and returns the digest's length.
     pub(crate) fn write(&self, parts: &[&[u8]], out: &mut [u8]) -> usize {
         let len = self.digest_type.digest_bytes();
         match (self.digest_type, &self.mac) {
@@ -192,7 +198,7 @@ impl Digest {
                 let mac = parts.iter().fold(mac.clone(), |mac, part| mac.chain_update(part));
                 out[..len].copy_from_slice(&mac.finalize().into_bytes());
             }
-            (DigestType::Hmac, None) => unreachable!("new() gives every HMAC digest its key"),
+            (DigestType::Hmac, None) => unreachable!("Digest::new always sets the key for an HMAC digest"),
             (DigestType::Dummy, _) => {}
         }
         len
@@ -205,7 +211,7 @@ impl AsRef<[u8]> for Sealed {
     }
 }
 
-/// Hides the key.
+/// Prints only the digest type, so that the HMAC key never appears in logs.
 impl std::fmt::Debug for Digest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Digest({:?})", self.digest_type)

@@ -1,4 +1,5 @@
-//! Frames: `length u32` big-endian, then that many bytes, in both protocol versions and directions.
+//! Splits a BookKeeper connection's bytes into frames. In both protocol versions and directions, a frame is a
+//! big-endian `u32` length followed by that many bytes.
 
 use bytes::{Bytes, BytesMut};
 
@@ -6,29 +7,32 @@ use magnetar_proto_base::read_buffer::{split_frame, take_frame};
 
 pub use magnetar_proto_base::read_buffer::{FrameTooLarge as FrameError, Next};
 
-/// Largest frame unless configured otherwise: what Pulsar sets on both sides, 5 MiB of message and 10 KiB around it.
+/// The default maximum frame size: 5 MiB for a message plus 10 KiB for headers, as Pulsar configures on
+/// clients and bookies.
 pub const MAX_FRAME_SIZE: usize = 5 * 1024 * 1024 + 10 * 1024;
 
-/// Splits a connection's bytes into frames. Holds no bytes itself: what is incomplete stays in the caller's buffer.
+/// A decoder that splits a connection's bytes into frames. It buffers nothing; incomplete frames stay in the
+/// caller's buffer.
 #[derive(Clone, Debug)]
 pub struct Decoder {
     max_frame: usize,
 }
 
 impl Decoder {
-    /// `max_frame`: longest frame accepted, in bytes without the prefix.
+    /// Creates a decoder that accepts frames of up to `max_frame` bytes, excluding the length prefix.
     pub const fn new(max_frame: usize) -> Self {
         Self { max_frame }
     }
 
-    /// Takes the next frame from `buf`, without its prefix, as a slice of the buffer. `Ok(None)`: read more into `buf`,
-    /// which now has room for the rest of the frame. After an error the connection must be closed.
+    /// Splits the next frame off `buf` without copying, and strips its length prefix. Returns `Ok(None)` if
+    /// more bytes are needed, after growing `buf` to fit the rest of the frame. After an error, the caller
+    /// must close the connection.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
         take_frame(buf, self.max_frame)
     }
 
-    /// As [`Decoder::decode`], but leaves it to the caller how much room to make for what is missing: a server that does
-    /// not trust its peer makes no more than the peer has paid for with bytes.
+    /// Splits off the next frame like [`Decoder::decode`], but never grows `buf`. A server can then allocate
+    /// memory in proportion to the bytes that an untrusted peer has actually sent.
     pub fn split(&mut self, buf: &mut BytesMut) -> Result<Next, FrameError> {
         split_frame(buf, self.max_frame)
     }
@@ -37,14 +41,15 @@ impl Decoder {
 /// The protocol version of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Binary; see [`super::v2`].
+    /// Version 2, which uses fixed binary layouts; see [`super::v2`].
     V2,
-    /// Protobuf; see [`super::v3`].
+    /// Version 3, which uses protobuf; see [`super::v3`].
     V3,
 }
 
 impl Protocol {
-    /// Tells the version of a request by its first byte: a version number, or the key of protobuf field 1. `None`: neither.
+    /// Detects a request's protocol version from its first byte, which is either a version number or the tag
+    /// of protobuf field 1. Returns `None` if it is neither.
     pub fn of(frame: &[u8]) -> Option<Self> {
         match frame.first()? {
             0..=2 => Some(Self::V2),

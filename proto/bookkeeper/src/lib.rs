@@ -1,7 +1,7 @@
-//! BookKeeper's wire protocols (versions 2 and 3), the layout of an entry, and the records in the metadata store.
+//! Encodes and decodes BookKeeper's wire protocols (versions 2 and 3), entry layout and metadata records.
 //!
-//! Called by the bookie, by the ledger client and by the bookie directory. It must never know what a ledger's state is or
-//! whether a quorum was reached: it only turns bytes into requests, responses and records.
+//! The bookie, the ledger client and the bookie directory use this crate. It only converts between bytes and
+//! requests, responses or records, and must never track ledger state or quorums.
 //!
 //! This crate is internal. Programs use it as `magnetar_proto::bookkeeper`.
 #![warn(missing_docs)]

@@ -1,14 +1,14 @@
-//! The keys of ledgers in the metadata store.
+//! Maps ledger ids to and from their keys in the metadata store.
 
 use magnetar_proto_base::ids::LedgerId;
 
-/// Root of everything that BookKeeper keeps in the metadata store.
+/// The root key of all BookKeeper data in the metadata store.
 pub const ROOT: &str = "/ledgers";
 
-/// First id that takes the long form.
+/// The lowest ledger id whose key uses the long, 19-digit layout.
 const FIRST_LONG_ID: u64 = i32::MAX as u64;
 
-/// The key of a ledger's metadata: ledger 1 is at `/ledgers/00/0000/L0001`.
+/// Returns the key of a ledger's metadata. For example, ledger 1 is at `/ledgers/00/0000/L0001`.
 pub fn ledger_path(ledger_id: LedgerId) -> String {
     let id = ledger_id.0;
     if id < FIRST_LONG_ID {
@@ -21,7 +21,8 @@ pub fn ledger_path(ledger_id: LedgerId) -> String {
     }
 }
 
-/// The ledger whose metadata is at `path`; `None` if the key belongs to something else. Only canonical paths are accepted.
+/// Returns the id of the ledger whose metadata is at `path`, or `None` if the path is not a canonical ledger
+/// key.
 pub fn parse_ledger_path(path: &str) -> Option<LedgerId> {
     let below_root = path.strip_prefix(ROOT)?.strip_prefix('/')?;
     let (directories, last) = below_root.rsplit_once('/')?;

@@ -1,77 +1,81 @@
-//! Where lost copies are recorded, and how: keys and records below `/ledgers/underreplication`, as BookKeeper's auditor and
-//! replication workers keep them.
+//! Defines the keys and records below `/ledgers/underreplication`, in the format of BookKeeper's auditor and
+//! replication workers.
 //!
-//! A mark stands for one ledger and names the bookies that may lack copies of it; the worker that repairs it holds an ephemeral
-//! lock beside it. Both records are protobuf's text format.
+//! Each under-replicated ledger has a record, called its mark, that lists the bookies that may be missing
+//! replicas. The worker that repairs the ledger holds an ephemeral lock. Both records use protobuf's text
+//! format.
 
 use super::cookie::{parse_line, put_line};
 use super::paths::ROOT;
 use magnetar_proto_base::ids::LedgerId;
 use std::collections::BTreeSet;
 
-/// The record that tells how marks are laid out.
+/// The content of the layout record, which identifies the format of the under-replication keys.
 pub const LAYOUT: &str = "type: \"BASIC\"\nversion: 1\n";
 
-/// Parent of everything here.
+/// Returns the parent key of all under-replication records.
 pub fn base() -> String {
     format!("{ROOT}/underreplication")
 }
 
-/// The key of [`LAYOUT`].
+/// Returns the key at which [`LAYOUT`] is stored.
 pub fn layout_path() -> String {
     format!("{}/LAYOUT", base())
 }
 
-/// Parent of the marks.
+/// Returns the parent key of the marks of under-replicated ledgers.
 pub fn marks_path() -> String {
     format!("{}/ledgers", base())
 }
 
-/// The key of a ledger's mark: that of ledger 1 is `…/ledgers/0000/0000/0000/0001/urL0000000001`.
+/// Returns the key that marks a ledger as under-replicated. For ledger 1 it is
+/// `…/ledgers/0000/0000/0000/0001/urL0000000001`.
 pub fn mark_path(ledger: LedgerId) -> String {
     let id = ledger.0;
     let group = |shift: u32| format!("{:04x}", (id >> shift) & 0xffff);
     format!("{}/{}/{}/{}/{}/urL{id:010}", marks_path(), group(48), group(32), group(16), group(0))
 }
 
-/// The ledger that a key marks; `None` for any other key. Only canonical keys are accepted.
+/// Returns the ledger that an under-replication key refers to, or `None` if the path is not a canonical mark
+/// key.
 pub fn parse_mark_path(path: &str) -> Option<LedgerId> {
     let (_, digits) = path.rsplit_once("/urL")?;
     let ledger = LedgerId::from_wire(digits.parse().ok()?)?;
     (mark_path(ledger) == path).then_some(ledger)
 }
 
-/// The key of the lock of the worker that repairs a ledger: ephemeral.
+/// Returns the ephemeral key that a replication worker holds as a lock while it repairs the ledger.
 pub fn lock_path(ledger: LedgerId) -> String {
     format!("{}/locks/urL{:010}", base(), ledger.0)
 }
 
-/// The key that names the auditor, as a JSON string: ephemeral.
+/// Returns the ephemeral key that holds the elected auditor's id as a JSON string.
 pub fn leader_path() -> String {
     format!("{}/leader", base())
 }
 
-/// While this key exists, lost copies are neither looked for nor replaced.
+/// Returns the key whose existence disables auditing and re-replication.
 pub fn disable_path() -> String {
     format!("{}/disable", base())
 }
 
-/// The key of the seconds, in decimal digits, for which a bookie may be away before its copies count as lost.
+/// Returns the key that holds the time for which a bookie may be unavailable before its replicas count as
+/// lost. The value is a decimal number of seconds.
 pub fn delay_path() -> String {
     format!("{}/lostBookieRecoveryDelay", base())
 }
 
-/// What a mark says.
+/// The record that marks a ledger as under-replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// Ids of the bookies that may lack copies.
+    /// The ids of the bookies that may be missing replicas of the ledger.
     pub replicas: BTreeSet<String>,
-    /// When the ledger was marked first, in milliseconds since 1970.
+    /// The time at which the ledger was first marked, in milliseconds since the Unix epoch.
     pub ctime_ms: Option<i64>,
 }
 
 impl Mark {
-    /// The record.
+    /// Encodes the mark in protobuf's text format.
     pub fn encode(&self) -> String {
         let mut out = String::new();
         self.replicas.iter().for_each(|replica| put_line(&mut out, "replica", replica));
@@ -81,7 +85,8 @@ impl Mark {
         out
     }
 
-    /// Reads a record. What is not understood is left out: the ledger is marked whatever the record says.
+    /// Parses a mark. Malformed or unknown lines are ignored, because the ledger counts as under-replicated
+    /// whatever the record contains.
     pub fn decode(text: &str) -> Self {
         let mut mark = Self::default();
         for line in text.lines() {
@@ -98,7 +103,7 @@ impl Mark {
     }
 }
 
-/// The record of a lock.
+/// Encodes the content of a repair lock, which names the bookie that holds it.
 pub fn encode_lock(bookie: &str) -> String {
     let mut out = String::new();
     put_line(&mut out, "bookieId", bookie);

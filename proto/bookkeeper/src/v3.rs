@@ -1,11 +1,12 @@
-//! Protocol version 3: protobuf messages. Generated from `schema/bookkeeper.proto`, with the little that goes around them.
+//! Provides the protobuf messages of BookKeeper's protocol version 3, generated from
+//! `schema/bookkeeper.proto`, and helpers for their headers and framing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
 pub use generated::*;
 
-#[expect(missing_docs, reason = "generated; the schema says what there is to say")]
+#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,
@@ -18,10 +19,11 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/magnetar.bookkeeper.rs"));
 }
 
-/// Priority of requests that a bookie serves before others and, for adds, even when it is read-only.
+/// The priority of requests that a bookie serves first. A read-only bookie still accepts adds with this
+/// priority.
 pub const HIGH_PRIORITY: u32 = 100;
 
-/// The header of a request.
+/// Builds the header of a request with the default priority.
 pub fn request_header(operation: OperationType, txn_id: u64) -> BkPacketHeader {
     BkPacketHeader {
         version: ProtocolVersion::VersionThree as i32,
@@ -31,7 +33,8 @@ pub fn request_header(operation: OperationType, txn_id: u64) -> BkPacketHeader {
     }
 }
 
-/// The header of the answer to a request: same operation and transaction id, so that the client finds its request.
+/// Builds the header of the response to a request. It repeats the operation and the transaction id, so that
+/// the client can match the response.
 pub fn response_header(request: &BkPacketHeader) -> BkPacketHeader {
     BkPacketHeader {
         version: ProtocolVersion::VersionThree as i32,
@@ -41,20 +44,20 @@ pub fn response_header(request: &BkPacketHeader) -> BkPacketHeader {
     }
 }
 
-/// Reads the body of a frame.
+/// Decodes a request from a frame without its length prefix.
 pub fn decode_request(frame: Bytes) -> Result<Request, prost::DecodeError> {
     Request::decode(frame)
 }
 
-/// Reads the body of a frame.
+/// Decodes a response from a frame without its length prefix.
 pub fn decode_response(frame: Bytes) -> Result<Response, prost::DecodeError> {
     Response::decode(frame)
 }
 
-/// Appends a whole frame, with its length.
+/// Appends the message to `out` as a complete frame, including the length prefix.
 pub fn encode(message: &impl Message, out: &mut BytesMut) {
     let len = message.encoded_len();
     out.reserve(size_of::<u32>() + len);
-    out.put_u32(u32::try_from(len).expect("messages are bounded by the frame limit, far below 4 GiB"));
+    out.put_u32(u32::try_from(len).expect("the frame size limit keeps messages far below 4 GiB"));
     message.encode_raw(out);
 }

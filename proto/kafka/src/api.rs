@@ -1,23 +1,23 @@
-//! The requests that are served, with their versions.
+//! Lists the Kafka APIs that the broker supports, with their version ranges.
 
 use std::ops::RangeInclusive;
 
 macro_rules! apis {
     ($($name:ident = $key:literal, $versions:expr;)*) => {
-        /// A kind of request. Its number is the protocol's API key.
+        /// A Kafka request type. The discriminant is the API key.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[expect(missing_docs, reason = "the protocol's names")]
+        #[expect(missing_docs, reason = "the variants have the names of Kafka's APIs")]
         pub enum Api { $($name = $key,)* }
 
         impl Api {
-            /// Each with the versions that are served.
+            /// Every supported API, with its range of supported versions.
             pub const ALL: &[(Api, RangeInclusive<i16>)] = &[$((Api::$name, $versions),)*];
         }
     };
 }
 
 apis! {
-    // From version 13 on these two name topics by their ids.
+    // Produce and Fetch stop at version 12, because later versions identify topics by id.
     Produce = 0, 3..=12;
     Fetch = 1, 4..=12;
     ListOffsets = 2, 1..=10;
@@ -50,15 +50,15 @@ apis! {
 }
 
 impl Api {
-    /// `None`: it is not served in this version.
+    /// Returns the API with this key, or `None` if the key or the version is not supported.
     pub fn served(key: i16, version: i16) -> Option<Api> {
         let found =
             Self::ALL.iter().find(|(api, versions)| *api as i16 == key && versions.contains(&version));
         found.map(|(api, _)| *api)
     }
 
-    /// Key, lowest and highest version as clients are told them. Produce is announced from version 0: librdkafka takes a higher
-    /// minimum to mean that nothing may be compressed.
+    /// Returns the (key, minimum version, maximum version) entries for an ApiVersions response. Produce is
+    /// advertised from version 0, because librdkafka disables compression if the minimum is higher.
     pub fn announced() -> impl Iterator<Item = (i16, i16, i16)> {
         Self::ALL.iter().map(|(api, versions)| {
             (*api as i16, if *api == Api::Produce { 0 } else { *versions.start() }, *versions.end())

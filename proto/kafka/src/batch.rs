@@ -1,18 +1,19 @@
-//! A record batch of magic 2.
+//! Reads, verifies and builds Kafka record batches in format version (magic) 2.
 //!
 //! ```text
 //!  0 baseOffset i64 |  8 length i32 | 12 leaderEpoch i32 | 16 magic i8 | 17 crc32c u32 | 21 attributes i16
 //! 23 lastOffsetDelta i32 | 27 baseTimestamp i64 | 35 maxTimestamp i64 | 43 producerId i64 | 51 producerEpoch i16
-//! 53 baseSequence i32 | 57 count i32 | 61 records, perhaps compressed
+//! 53 baseSequence i32 | 57 count i32 | 61 records, optionally compressed
 //! ```
-//! The checksum covers everything from the attributes on, so a batch gets its offset when it is read.
+//! The checksum covers everything from the attributes on. It excludes the base offset, which can therefore be
+//! filled in when the batch is fetched.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::record::{self, Record};
 use magnetar_proto_base::checksum::crc32c;
 
-/// Bytes in front of the records.
+/// Size of the batch header, which precedes the records.
 pub const HEADER_BYTES: usize = 61;
 
 const LENGTH_AT: usize = 8;
@@ -28,13 +29,13 @@ const CODEC: i16 = 0b111;
 const APPEND_TIME: i16 = 1 << 3;
 const TRANSACTIONAL_OR_CONTROL: i16 = 0b11 << 4;
 
-/// The count of a batch costs its readers memory.
+/// Maximum number of records in a batch. Readers allocate memory in proportion to the count.
 const RECORDS_MAX: i32 = 1 << 20;
-const COUNT_RULE: &str = "it must have 1 to 1048576 records, and an offset for each";
+const COUNT_RULE: &str = "a batch must have 1 to 1048576 records, with one offset for each";
 
-/// How the records are compressed.
+/// The compression codec of a batch's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the protocol's names")]
+#[expect(missing_docs, reason = "the variants have the names of Kafka's codecs")]
 pub enum Codec {
     None,
     Gzip,
@@ -43,47 +44,50 @@ pub enum Codec {
     Zstd,
 }
 
-/// The place of a batch among those of an idempotent producer.
+/// The producer id, epoch and base sequence number of a batch from an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sequence {
-    /// Not negative.
+    /// The producer id, which is never negative.
     pub producer_id: i64,
-    /// Rises when the producer begins to count anew.
+    /// The producer epoch, which increases when the producer restarts its sequence numbers.
     pub epoch: i16,
-    /// Number of the first record. After `i32::MAX` comes 0.
+    /// The sequence number of the first record. Sequence numbers wrap from `i32::MAX` to 0.
     pub first: i32,
 }
 
-/// What a batch says of itself.
+/// The decoded header of a record batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Of the records.
+    /// The compression codec of the records.
     pub codec: Codec,
-    /// Every record has `max_timestamp`, which a broker has set.
+    /// Whether the timestamp type is LogAppendTime. If so, the broker has set `max_timestamp`, which applies
+    /// to every record.
     pub is_append_time: bool,
-    /// Times of records count from here; in ms since 1970.
+    /// The timestamp that the records' deltas are relative to, in milliseconds since the Unix epoch.
     pub base_timestamp: i64,
-    /// The latest of them, as the producer claims. Some leave it at -1.
+    /// The highest record timestamp, as reported by the producer. Some producers leave it at -1.
     pub max_timestamp: i64,
-    /// `None`: the producer is not idempotent.
+    /// The idempotent producer's id and sequence number, or `None` if the producer is not idempotent.
     pub sequence: Option<Sequence>,
-    /// The offsets that the batch takes, at least 1. Each has a record unless the batch was compacted.
+    /// Number of offsets that the batch covers, at least 1. Each offset has a record unless the batch was
+    /// compacted.
     pub count: u32,
 }
 
-/// The bytes are no batch that is stored here.
+/// The reason why a record batch is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// Damaged on its way: sending it again may help.
-    #[error("the checksum of the batch is wrong")]
+    /// The checksum does not match, so the batch was corrupted in transit. A retry may succeed.
+    #[error("the record batch's checksum does not match its content")]
     Checksum,
-    /// It says what is wrong.
+    /// The batch is malformed or unsupported. The string gives the reason.
     #[error("invalid record batch: {0}")]
     Invalid(&'static str),
 }
 
 impl Header {
-    /// Reads the header of exactly one batch as a producer makes it. Verifies neither checksum nor records.
+    /// Decodes the header of exactly one batch from a producer, which must have a record for every offset.
+    /// Does not verify the checksum or the records.
     pub fn read(batch: &[u8]) -> Result<Header, BatchError> {
         let header = Header::read_stored(batch)?;
         if record_count(batch) != header.count {
@@ -92,14 +96,15 @@ impl Header {
         Ok(header)
     }
 
-    /// Like [`Self::read`], but also accepts a batch from which compaction has removed records.
+    /// Decodes a batch header like [`Self::read`], but also accepts a batch from which compaction has removed
+    /// records.
     pub fn read_stored(batch: &[u8]) -> Result<Header, BatchError> {
         let invalid = |what| Err(BatchError::Invalid(what));
         if batch.len() < HEADER_BYTES || batch[MAGIC_AT] != MAGIC {
-            return invalid("it is too short, or of a format older than Kafka 0.11");
+            return invalid("the batch is too short or uses a format older than Kafka 0.11");
         }
         if (&batch[LENGTH_AT..]).get_u32() as usize != batch.len() - LEADER_EPOCH_AT {
-            return invalid("a partition takes exactly one whole batch in a request");
+            return invalid("a request must contain exactly one complete batch per partition");
         }
         let mut rest = &batch[ATTRIBUTES_AT..];
         let (attributes, last_offset_delta) = (rest.get_i16(), rest.get_i32());
@@ -108,17 +113,17 @@ impl Header {
         let count = rest.get_i32();
         let codecs = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
         let Some(&codec) = codecs.get((attributes & CODEC) as usize) else {
-            return invalid("its compression is unknown");
+            return invalid("the compression codec is unknown");
         };
         if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
-            return invalid("transactions are not part of Magnetar");
+            return invalid("transactions are not supported");
         }
         if !(0..RECORDS_MAX).contains(&last_offset_delta) || !(1..=last_offset_delta + 1).contains(&count) {
             return invalid(COUNT_RULE);
         }
         let sequence = Some(sequence).filter(|sequence| sequence.producer_id >= 0);
         if sequence.is_some_and(|sequence| sequence.epoch < 0 || sequence.first < 0) {
-            return invalid("it has a producer id, but no epoch or no sequence");
+            return invalid("the batch has a producer id, but its epoch or sequence number is missing");
         }
         let is_append_time = attributes & APPEND_TIME != 0;
         Ok(Header {
@@ -132,7 +137,7 @@ impl Header {
     }
 }
 
-/// Checks a producer's batch, as far as that is possible without decompressing it.
+/// Verifies a producer's batch: the header, the checksum and, if the batch is not compressed, the records.
 pub fn verify(batch: &[u8]) -> Result<Header, BatchError> {
     let header = verify_checksum(batch)?;
     if header.codec == Codec::None {
@@ -141,7 +146,7 @@ pub fn verify(batch: &[u8]) -> Result<Header, BatchError> {
     Ok(header)
 }
 
-/// Checks the header and the checksum of a producer's batch, and not its records.
+/// Verifies the header and the checksum of a producer's batch, but not its records.
 pub fn verify_checksum(batch: &[u8]) -> Result<Header, BatchError> {
     let header = Header::read(batch)?;
     if (&batch[CHECKSUM_AT..]).get_u32() != crc32c(&batch[ATTRIBUTES_AT..]) {
@@ -150,13 +155,13 @@ pub fn verify_checksum(batch: &[u8]) -> Result<Header, BatchError> {
     Ok(header)
 }
 
-/// Returns the number of records in a batch whose header has been read.
+/// Returns the number of records in a batch. The caller must have validated the header first.
 pub fn record_count(batch: &[u8]) -> u32 {
     (&batch[COUNT_AT..]).get_u32()
 }
 
-/// An uncompressed batch that takes the offsets up to `last_offset_delta`, also those without a record. The same records give the
-/// same bytes.
+/// Builds an uncompressed batch that covers the offsets up to `last_offset_delta`, including any without a
+/// record. The same records always produce the same bytes.
 pub fn build(records: &[Record], last_offset_delta: u32) -> Bytes {
     let base_timestamp = records.first().map_or(-1, |record| record.timestamp);
     let mut out =
@@ -164,19 +169,20 @@ pub fn build(records: &[Record], last_offset_delta: u32) -> Bytes {
     out.put_bytes(0, LEADER_EPOCH_AT);
     out.put_i32(-1);
     out.put_u8(MAGIC);
-    // The checksum, and no attribute.
+    // These zeros are a placeholder for the checksum, followed by empty attributes.
     out.put_bytes(0, 6);
     out.put_u32(last_offset_delta);
     out.put_i64(base_timestamp);
     out.put_i64(records.iter().map(|record| record.timestamp).max().unwrap_or(-1));
-    // No producer, epoch or sequence.
+    // The producer id, the epoch and the base sequence are all -1.
     out.put_bytes(0xff, 14);
     out.put_u32(records.len() as u32);
     records.iter().for_each(|record| record.write(base_timestamp, &mut out));
     sealed(out)
 }
 
-/// A copy of a verified batch in which every record has this time.
+/// Returns a copy of a verified batch with the timestamp type LogAppendTime, so that every record has the
+/// timestamp `unix_ms`.
 pub fn with_append_time(batch: &[u8], unix_ms: i64) -> Bytes {
     let mut out = BytesMut::from(batch);
     out[ATTRIBUTES_AT + 1] |= APPEND_TIME as u8;
@@ -184,7 +190,7 @@ pub fn with_append_time(batch: &[u8], unix_ms: i64) -> Bytes {
     sealed(out)
 }
 
-/// Copies a verified batch, with this time as the latest of its records.
+/// Returns a copy of a verified batch with its maximum timestamp set to `unix_ms`.
 pub fn with_max_timestamp(batch: &[u8], unix_ms: i64) -> Bytes {
     let mut out = BytesMut::from(batch);
     (&mut out[MAX_TIMESTAMP_AT..]).put_i64(unix_ms);
@@ -212,7 +218,8 @@ pub fn retain(
     Some(sealed(out))
 }
 
-/// Appends what stands before the magic, with this offset and without a leader epoch, and gives the rest of the batch.
+/// Appends the first 16 bytes of the batch to `out`, with the base offset set to `offset` and no leader
+/// epoch. Returns the rest of the batch without copying it.
 pub(super) fn place(offset: i64, batch: &Bytes, out: &mut BytesMut) -> Bytes {
     out.put_i64(offset);
     out.put_slice(&batch[LENGTH_AT..LEADER_EPOCH_AT]);
@@ -233,7 +240,7 @@ mod tests {
 
     use super::*;
 
-    /// As kafka-python writes it.
+    /// A record batch produced by kafka-python, in hex.
     const WRITTEN: &str = "00000000000000000000004d0000000002ad2886d50000000000010000018bcfe568000000018bcfe56805\
         ffffffffffffffffffffffffffff0000000224000000046b310476310402680231026802321000\
         0a020104763200";

@@ -1,4 +1,4 @@
-//! The answer to a Fetch, as slices for a vectored write: stored batches are not copied.
+//! Encodes a Fetch response as slices for a vectored write, so that large stored batches are not copied.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kacrab_protocol::primitives::write_unsigned_varint;
@@ -8,33 +8,35 @@ use super::{Code, Text, batch};
 
 const FIRST_FLEXIBLE: i16 = 12;
 
-/// A smaller batch is cheaper to copy than to hand to the kernel by itself.
+/// Maximum size of a batch that is copied into the response buffer. Copying a small batch is cheaper than
+/// writing it as a separate slice.
 const COPIED_BYTES_MAX: usize = 512;
 
-/// What is answered of one partition.
+/// The part of a Fetch response for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// As the client spelled it.
+    /// The topic name, exactly as the client sent it.
     pub topic: Text,
-    /// Its number.
+    /// The index of the partition within its topic.
     pub index: i32,
-    /// `Code::None` when all is well.
+    /// The partition's error code, which is `Code::None` on success.
     pub error: Code,
-    /// The first offset that is stored; -1 with an error.
+    /// The log start offset, or -1 if there is an error.
     pub start: i64,
-    /// The next offset to be given; -1 with an error.
+    /// The high watermark, which is the next offset to be assigned, or -1 if there is an error.
     pub end: i64,
-    /// Whole batches, each with the offset of its first record.
+    /// The complete record batches, each with its base offset.
     pub batches: Vec<(i64, Bytes)>,
 }
 
-/// The frame. Partitions of one topic stand together. No fetch session is ever made.
+/// Encodes a complete Fetch response frame. The partitions of each topic must be adjacent in `partitions`.
+/// The response never creates a fetch session.
 pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Bytes> {
     let version = header.version;
     let mut writer =
         Writer { head: BytesMut::new(), batches: Vec::new(), is_flexible: version >= FIRST_FLEXIBLE };
     header.begin_answer(&mut writer.head);
-    // The time for which the client is throttled.
+    // The throttle time is always 0.
     writer.head.put_i32(0);
     if version >= 7 {
         writer.head.put_i16(error.code());
@@ -53,9 +55,9 @@ pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Byt
 }
 
 struct Writer {
-    /// All but the large batches.
+    /// The encoded response, excluding the large batches.
     head: BytesMut,
-    /// Those, each with the place in `head` where it belongs.
+    /// The large batches, each with the position in `head` at which it is inserted.
     batches: Vec<(usize, Bytes)>,
     is_flexible: bool,
 }
@@ -64,16 +66,16 @@ impl Writer {
     fn partition(&mut self, partition: &Partition, version: i16) {
         self.head.put_i32(partition.index);
         self.head.put_i16(partition.error.code());
-        // High watermark and last stable offset: there are no transactions.
+        // The last stable offset equals the high watermark, because there are no transactions.
         self.head.put_i64(partition.end);
         self.head.put_i64(partition.end);
         if version >= 5 {
             self.head.put_i64(partition.start);
         }
-        // Aborted transactions.
+        // The list of aborted transactions is empty.
         self.length(0);
         if version >= 11 {
-            // No other replica is preferred.
+            // The value -1 means that there is no preferred read replica.
             self.head.put_i32(-1);
         }
         self.length(partition.batches.iter().map(|(_, batch)| batch.len()).sum());
@@ -102,7 +104,7 @@ impl Writer {
         self.head.put_slice(name.as_bytes());
     }
 
-    /// No tagged fields.
+    /// Ends a structure by writing an empty list of tagged fields, if the version has them.
     fn end(&mut self) {
         if self.is_flexible {
             self.head.put_u8(0);

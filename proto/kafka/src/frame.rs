@@ -1,4 +1,4 @@
-//! Frames: `length i32 | header | body`.
+//! Decodes Kafka request headers and encodes response frames. A frame is `length i32 | header | body`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kacrab_protocol::primitives::read_unsigned_varint;
@@ -7,49 +7,51 @@ use kacrab_protocol::{read_i16, read_i32, read_nullable_string};
 
 use super::{Api, ProtocolError, Text};
 
-/// Width of the length in front of a frame.
+/// Size of a frame's length prefix in bytes.
 pub const LENGTH_BYTES: usize = 4;
 
-/// What a request begins with.
+/// The header of a Kafka request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What is asked for.
+    /// The type of the request.
     pub api: Api,
-    /// Of the body, and of the answer.
+    /// The API version of the request body and of its response.
     pub version: i16,
-    /// Repeated in the answer.
+    /// The id that the response repeats, so that the client can match it to the request.
     pub correlation_id: i32,
-    /// The client's own name; may be empty.
+    /// The name that the client chose for itself, which may be empty.
     pub client_id: Text,
 }
 
-/// The bytes are no request that is served.
+/// The error for a Kafka request that is malformed or unsupported.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// An ApiVersions request of a later version. It is answered in version 0, and the client asks again.
-    #[error("ApiVersions of an unknown version")]
+    /// An ApiVersions request has a newer version than the broker supports. The broker responds in version 0,
+    /// and the client retries with a supported version.
+    #[error("the version of the ApiVersions request is not supported")]
     LaterApiVersions(Header),
-    /// Clients that ask for the versions first never send it.
-    #[error("request {key} is not served in version {version}")]
+    /// The API key or its version is not supported. Clients that send ApiVersions first never cause this
+    /// error.
+    #[error("API key {key} is not supported in version {version}")]
     Unsupported {
-        /// The API key.
+        /// The API key of the request.
         key: i16,
-        /// As sent.
+        /// The API version of the request.
         version: i16,
     },
-    /// It names more than one request may.
-    #[error("a request may name {0} partitions, topics or groups")]
+    /// The request lists more partitions, topics or groups than the given limit.
+    #[error("a request may list at most {0} partitions, topics or groups")]
     TooMany(usize),
-    /// A tagged field ends behind the frame.
-    #[error("malformed request: it ends inside a tagged field")]
+    /// A tagged field extends past the end of the frame.
+    #[error("malformed request: a tagged field extends past the end of the frame")]
     Truncated,
-    /// It does not follow its schema.
+    /// The request does not match its schema.
     #[error("malformed request: {0}")]
     Malformed(#[from] ProtocolError),
 }
 
 impl Header {
-    /// Takes the header off a frame that is without its length.
+    /// Decodes the header from a frame without its length prefix, and advances `frame` to the request body.
     pub fn read(frame: &mut Bytes) -> Result<Header, RequestError> {
         let numbers = |frame: &mut Bytes| -> Result<_, ProtocolError> {
             Ok((read_i16(frame)?, read_i16(frame)?, read_i32(frame)?))
@@ -70,7 +72,8 @@ impl Header {
         Ok(Header { api, version, correlation_id, client_id })
     }
 
-    /// Appends the answer's frame, whose body `write` appends in the version that it is given.
+    /// Appends a complete response frame for this request to `out`. `write` must append the response body in
+    /// the API version that it is passed.
     pub fn answer(
         &self,
         out: &mut BytesMut,
@@ -84,7 +87,7 @@ impl Header {
         Ok(())
     }
 
-    /// Appends room for the length, and the header.
+    /// Appends a placeholder for the length prefix, followed by the response header.
     pub(super) fn begin_answer(&self, out: &mut BytesMut) {
         out.put_u32(0);
         out.put_i32(self.correlation_id);
@@ -95,11 +98,12 @@ impl Header {
 }
 
 pub(super) fn set_length(frame: &mut [u8], length: usize) {
-    let length = i32::try_from(length).expect("answers are bounded far below 2 GiB");
+    let length = i32::try_from(length).expect("size limits keep responses far below 2 GiB");
     frame[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
-/// The crate's reader would reserve memory by their number.
+/// Skips the tagged fields without allocating. The `kacrab_protocol` reader would reserve memory based on the
+/// count that the client sent.
 pub(super) fn skip_tagged_fields(rest: &mut Bytes) -> Result<(), RequestError> {
     let varint = |rest: &mut Bytes| read_unsigned_varint(rest).map_err(ProtocolError::from);
     for _ in 0..varint(rest)? {

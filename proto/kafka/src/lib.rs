@@ -1,7 +1,8 @@
-//! Kafka's protocol: frames, the requests that a broker serves, and record batches.
+//! Encodes and decodes Kafka's protocol: frames, the requests that the broker supports, and record batches.
 //!
-//! Called by the broker. It is the only place that names the codec crate. Produce requests and Fetch responses, which carry
-//! payloads, are read and written here; all other messages are the crate's. It must never know about sessions.
+//! The broker uses this crate, which is the only one that depends on `kacrab_protocol`. Produce requests and
+//! Fetch responses carry payloads and have hand-written codecs here; all other messages use the generated
+//! ones. This crate must never track session state.
 //!
 //! This crate is internal. Programs use it as `magnetar_proto::kafka`.
 #![warn(missing_docs)]
@@ -17,7 +18,8 @@ pub use api::Api;
 pub use kacrab_protocol::generated::ErrorCode as Code;
 pub use kacrab_protocol::{KafkaString as Text, KafkaUuid as Uuid, ProtocolError};
 
-/// Generated from Kafka's schemas. Each has `read` and `write`; a field that a version lacks must keep its default.
+/// The message types that are generated from Kafka's schemas. Each has `read` and `write` methods. A field
+/// that does not exist in the version being written must keep its default value.
 pub mod messages {
     pub use kacrab_protocol::generated::{
         alter_configs_request, alter_configs_response, api_versions_response,
@@ -38,7 +40,7 @@ pub mod messages {
     };
 }
 
-/// The protocol's strings and byte arrays, for records that are kept in its encoding.
+/// The codecs for Kafka's integers, strings and byte arrays, for stored records that use Kafka's encoding.
 pub mod primitives {
     pub use kacrab_protocol::{
         read_bytes, read_i16, read_i32, read_i64, read_nullable_string, read_string, write_bytes,
@@ -46,17 +48,17 @@ pub mod primitives {
     };
 }
 
-/// The protocol's form of a string.
+/// Converts a string to the Kafka protocol's string type.
 pub fn text(value: impl Into<String>) -> Text {
     value.into().into()
 }
 
-/// The protocol's form of a topic's id.
+/// Converts a topic id to the Kafka protocol's UUID type.
 pub fn uuid(id: u128) -> Uuid {
     uuid::Uuid::from_u128(id).into()
 }
 
-/// The opposite of [`uuid()`].
+/// Converts a Kafka UUID to a topic id. This is the inverse of [`uuid()`].
 pub fn id_of(id: Uuid) -> u128 {
     uuid::Uuid::from(id).as_u128()
 }

@@ -1,4 +1,5 @@
-//! The Produce request. It may have a hundred megabytes, so its memory is bounded by the number of its partitions.
+//! Decodes Produce requests without copying their batches. A request can be 100 MB, so the decoder's memory
+//! depends only on the number of partitions, which is limited.
 
 use bytes::Bytes;
 use kacrab_protocol as wire;
@@ -8,29 +9,30 @@ use super::{ProtocolError, Text};
 
 const FIRST_FLEXIBLE: i16 = 9;
 
-/// A request, without its transactional id: each batch says whether it is of a transaction.
+/// A decoded Produce request. The transactional id is omitted, because each batch has its own transactional
+/// flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Produce {
-    /// 0: no answer is wanted.
+    /// The `acks` setting of the producer. 0 means that the client expects no response.
     pub acks: i16,
-    /// How long the client waits for the answer.
+    /// The time in milliseconds for which the client waits for the response.
     pub timeout_ms: i32,
-    /// In the order of the request.
+    /// The data for each partition, in request order.
     pub partitions: Vec<Partition>,
 }
 
-/// What is sent to one partition.
+/// The part of a Produce request for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// As the client spells it.
+    /// The topic name, exactly as the client sent it.
     pub topic: Text,
-    /// Its number.
+    /// The index of the partition within its topic.
     pub index: i32,
-    /// A slice of the frame; not verified.
+    /// The record batch, not yet verified. It shares the frame's memory.
     pub batch: Bytes,
 }
 
-/// Reads a body of at most so many partitions.
+/// Decodes the body of a Produce request. Fails if the request has more than `partitions_max` partitions.
 pub fn read(mut body: Bytes, version: i16, partitions_max: usize) -> Result<Produce, RequestError> {
     let (body, is_flexible) = (&mut body, version >= FIRST_FLEXIBLE);
     let end = |body: &mut Bytes| if is_flexible { skip_tagged_fields(body) } else { Ok(()) };

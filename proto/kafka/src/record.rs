@@ -1,41 +1,43 @@
-//! The records of a batch, once decompressed. All numbers are zigzag varints, and a length of -1 is null.
+//! Reads and writes the records of a decompressed batch. All numbers are zigzag varints, and a length of -1
+//! means null.
 //!
 //! ```text
 //! length | attributes i8 | timestampDelta | offsetDelta | key | value | count | count x (name | value)
 //! ```
-//! Every produced record is walked over here, without an allocation.
+//! Every produced record is verified here, so verification does not allocate.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::batch::{BatchError, Header};
 
-/// A header of two bytes takes 64 once it is read.
+/// Maximum number of headers in a record. The limit bounds memory, because a 2-byte encoded header takes 64
+/// bytes when decoded.
 const HEADERS_MAX: i64 = 1 << 16;
 
 const MALFORMED: BatchError = BatchError::Invalid("a record is malformed");
 
-/// One record. Its bytes are slices of the batch.
+/// A Kafka record. Its key, value and headers share the batch's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Its offset, from that of the batch on.
+    /// The record's offset relative to the batch's base offset.
     pub offset_delta: u32,
-    /// In ms since 1970; -1: none.
+    /// The timestamp in milliseconds since the Unix epoch, or -1 if the record has none.
     pub timestamp: i64,
-    /// No key is not an empty one.
+    /// The record's key. A null key (`None`) is different from an empty key.
     pub key: Option<Bytes>,
-    /// `None` deletes the key in a compacted topic.
+    /// The record's value. `None` is a tombstone, which deletes the key in a compacted topic.
     pub value: Option<Bytes>,
-    /// In order; a name may repeat.
+    /// The record's headers as (name, value) pairs, in order. A name may occur more than once.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// The records in order. After an error nothing more comes.
+/// Iterates over the records of a decompressed batch in order. The iterator ends after the first error.
 pub fn read(header: &Header, plain: Bytes) -> impl Iterator<Item = Result<Record, BatchError>> + use<> {
     read_stored(header, header.count, plain)
 }
 
-/// Like [`read`], for a batch that has only `count` records left after compaction.
+/// Iterates over the records like [`read`], for a batch that has only `count` records left after compaction.
 pub fn read_stored(
     header: &Header,
     count: u32,
@@ -61,12 +63,13 @@ pub fn read_stored(
     })
 }
 
-/// Whether these are exactly the records that the header announces; with `needs_keys`, each with a key.
+/// Verifies that `plain` contains exactly the records that the header announces. If `needs_keys` is set,
+/// every record must also have a key.
 pub fn verify(header: &Header, plain: &[u8], needs_keys: bool) -> Result<(), BatchError> {
     verified_max_timestamp(header, plain, needs_keys).map(drop)
 }
 
-/// Like [`verify`], and returns the latest timestamp that any of the records has.
+/// Verifies the records like [`verify`], and returns their highest timestamp.
 pub fn verified_max_timestamp(
     header: &Header,
     mut plain: &[u8],
@@ -77,7 +80,7 @@ pub fn verified_max_timestamp(
         let fields = take(&mut plain, header, |_, _| ()).filter(|fields| fields.offset_delta == offset_delta);
         let fields = fields.ok_or(MALFORMED)?;
         if needs_keys && fields.key.is_none() {
-            return Err(BatchError::Invalid("a compacted topic takes no record without a key"));
+            return Err(BatchError::Invalid("every record in a compacted topic must have a key"));
         }
         max_timestamp = max_timestamp.max(fields.timestamp);
     }
@@ -129,7 +132,7 @@ fn take_number(rest: &mut &[u8]) -> Option<i64> {
     Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
 }
 
-/// The inner `None` is null.
+/// Reads a length-prefixed byte string. Returns `Some(None)` for null, and `None` if the input is malformed.
 fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match take_number(rest)? {
         -1 => Some(None),
@@ -138,7 +141,7 @@ fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
 }
 
 impl Record {
-    /// What it takes in a batch, at most.
+    /// Returns an upper bound of the record's encoded size in a batch.
     pub fn bytes_max(&self) -> usize {
         const NUMBERS_BYTES: usize = 32;
         NUMBERS_BYTES + self.parts().map(sized_len).sum::<usize>()
@@ -156,7 +159,7 @@ impl Record {
         self.parts().skip(2).for_each(|part| put_bytes(part, out));
     }
 
-    /// Key, value, and the names and values of the headers.
+    /// Iterates over the key, the value, and then each header's name and value.
     fn parts(&self) -> impl Iterator<Item = Option<&Bytes>> {
         let headers = self.headers.iter().flat_map(|(name, value)| [Some(name), value.as_ref()]);
         [self.key.as_ref(), self.value.as_ref()].into_iter().chain(headers)

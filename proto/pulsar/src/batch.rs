@@ -1,4 +1,5 @@
-//! A batch: the payload of an entry whose metadata has `num_messages_in_batch`, once decompressed and decrypted.
+//! Encodes and decodes Pulsar message batches. A batch is the decrypted and decompressed payload of an entry
+//! whose metadata has `num_messages_in_batch`.
 //!
 //! ```text
 //! N x ( length u32 | SingleMessageMetadata | payload_size bytes )
@@ -9,22 +10,22 @@ use prost::Message;
 
 use super::api::SingleMessageMetadata;
 
-/// The bytes are not a batch of as many messages as announced.
+/// The error when a batch is malformed or has fewer messages than its metadata announces.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum BatchError {
-    /// A message ends behind the end of the batch.
-    #[error("batch ends inside a message's {0}")]
+    /// A message extends past the end of the batch. The string names the truncated part.
+    #[error("the batch is truncated in a message's {0}")]
     Truncated(&'static str),
-    /// A message's metadata is not valid protobuf, or its size is negative.
+    /// A message's metadata is not valid protobuf, or its payload size is negative.
     #[error("malformed metadata in a batch: {0}")]
     Metadata(String),
 }
 
-/// Appends the messages to `out`. Sets each one's `payload_size` itself.
+/// Appends the messages to `out` as a batch, and sets each message's `payload_size`.
 pub fn encode<'a>(messages: impl IntoIterator<Item = (SingleMessageMetadata, &'a [u8])>, out: &mut BytesMut) {
     for (mut metadata, payload) in messages {
         metadata.payload_size =
-            i32::try_from(payload.len()).expect("payloads are bounded by the frame limit, below 2 GiB");
+            i32::try_from(payload.len()).expect("the frame size limit keeps payloads below 2 GiB");
         let len = metadata.encoded_len();
         out.reserve(size_of::<u32>() + len + payload.len());
         out.put_u32(len as u32);
@@ -33,12 +34,13 @@ pub fn encode<'a>(messages: impl IntoIterator<Item = (SingleMessageMetadata, &'a
     }
 }
 
-/// The messages of a batch in order; payloads are slices of it. Ends after `count` messages or the first error.
+/// Returns an iterator over the messages of a batch, whose payloads share the batch's memory. The iterator
+/// ends after `count` messages or the first error.
 pub fn decode(batch: Bytes, count: u32) -> Messages {
     Messages { rest: batch, left: count }
 }
 
-/// Iterator over a batch; see [`decode`].
+/// An iterator over the messages of a batch; see [`decode`].
 #[derive(Clone, Debug)]
 pub struct Messages {
     rest: Bytes,
@@ -46,7 +48,8 @@ pub struct Messages {
 }
 
 impl Messages {
-    /// The size that the next message claims for its metadata, which can take twenty times that once it is decoded.
+    /// Returns the encoded size of the next message's metadata without decoding it. Callers use it to bound
+    /// memory, because decoded metadata can be twenty times larger.
     pub fn next_metadata_bytes(&self) -> Option<u32> {
         self.rest.first_chunk().filter(|_| self.left > 0).copied().map(u32::from_be_bytes)
     }
@@ -70,7 +73,7 @@ fn take_message(rest: &mut Bytes) -> Result<(SingleMessageMetadata, Bytes), Batc
     let encoded = take(rest, len, "metadata")?;
     let metadata = SingleMessageMetadata::decode(encoded).map_err(|e| BatchError::Metadata(e.to_string()))?;
     let size = usize::try_from(metadata.payload_size)
-        .map_err(|_| BatchError::Metadata(format!("payload size {}", metadata.payload_size)))?;
+        .map_err(|_| BatchError::Metadata(format!("negative payload size {}", metadata.payload_size)))?;
     let payload = take(rest, size, "payload")?;
     Ok((metadata, payload))
 }

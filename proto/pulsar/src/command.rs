@@ -1,15 +1,17 @@
-//! A command is the body of a `BaseCommand`. Its type number is derived from the variant, so the two cannot disagree.
+//! Defines a command as the body of a `BaseCommand`. The command's type number is derived from the variant,
+//! so the two cannot disagree.
 
 use super::api;
 use api::base_command::{Body, Type};
 
-/// Any command of the protocol; the variant says which.
+/// A command of the Pulsar protocol, with one variant per command type.
 pub type Command = Body;
 
-/// Declares, for each variant of [`Command`], its message and its number; bodies marked `boxed` are the large, rare ones.
+/// Maps each variant of [`Command`] to its protobuf message and its type number. Large, rare messages are
+/// marked `boxed`.
 macro_rules! commands {
     ($($variant:ident($message:ident $($boxed:ident)?) = $kind:ident,)*) => {
-        /// The type number's name that goes with a command.
+        /// Returns the `BaseCommand` type that corresponds to the command.
         pub(super) fn kind(command: &Command) -> Type {
             match command {
                 $(Body::$variant(_) => Type::$kind,)*
@@ -109,9 +111,10 @@ commands! {
 mod tests {
     use super::*;
 
-    /// Every queue of outgoing commands holds this enum: a body that grows past this must be boxed (see build.rs).
+    /// Every queue of outgoing commands stores this enum, so a message that makes it larger must be boxed
+    /// (see build.rs).
     #[test]
     fn a_command_stays_small() {
-        assert!(size_of::<Command>() <= 160, "{} bytes", size_of::<Command>());
+        assert!(size_of::<Command>() <= 160, "Command has grown to {} bytes", size_of::<Command>());
     }
 }

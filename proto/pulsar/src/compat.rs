@@ -1,4 +1,4 @@
-//! Items that release ec3e3f6 made public and that the product does not use.
+//! Keeps the items that release ec3e3f6 made public and that the product does not use.
 //!
 //! Only code written against that release uses this module, through re-exports at the released paths.
 
@@ -9,7 +9,7 @@ use crate::api::BrokerEntryMetadata;
 use crate::entry::MAGIC_BROKER_METADATA;
 use crate::frame::Decoder;
 
-/// Decoding of the base64 in which clients send binary keys.
+/// Decodes the base64 in which clients send binary keys.
 #[deprecated(note = "use `message::decode_base64`")]
 pub mod base64 {
     /// Decodes standard base64 with padding. Returns `None` for any other text.
@@ -18,12 +18,12 @@ pub mod base64 {
     }
 }
 
-/// A size limit for commands that is far above the usual ones, for [`Decoder::with_max_command`].
+/// A command size limit for [`Decoder::with_max_command`] that is far above the size of ordinary commands.
 #[deprecated(note = "limit the whole frame with `Decoder::new`")]
 pub const MAX_COMMAND_SIZE: usize = 1024 * 1024;
 
 impl Decoder {
-    /// Accepts only commands of up to `max_command` bytes.
+    /// Returns a decoder that accepts only commands of up to `max_command` bytes.
     #[deprecated(note = "limit the whole frame with `Decoder::new`")]
     #[must_use]
     pub const fn with_max_command(self, max_command: usize) -> Self {
@@ -31,7 +31,7 @@ impl Decoder {
     }
 }
 
-/// Returns the bytes that precede an entry which carries broker metadata.
+/// Encodes broker entry metadata, with its magic number and length, as the prefix of a stored entry.
 #[deprecated(note = "the broker writes this prefix with the `stamp` module")]
 pub fn broker_metadata_prefix(metadata: &BrokerEntryMetadata) -> Bytes {
     let mut prefix = BytesMut::new();

@@ -1,10 +1,10 @@
-//! What is stored in a ledger for one SEND: its bytes from the checksum's magic to the frame's end, unchanged, optionally
-//! behind metadata of the broker's own.
+//! Parses and builds the ledger entry for one SEND command. An entry is the frame's unchanged bytes from the
+//! checksum magic to the end, optionally preceded by broker entry metadata.
 //!
 //! ```text
 //! [ 0x0e02 u16 | length u32 | BrokerEntryMetadata ] [ 0x0e01 u16 | crc32c u32 ] metaLen u32 | MessageMetadata | payload
 //! ```
-//! The checksum covers everything behind it to the end of the entry. Both bracketed parts may be missing.
+//! The checksum covers all bytes that follow it. Both bracketed parts are optional.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -12,56 +12,57 @@ use prost::Message;
 use super::api::{BrokerEntryMetadata, MessageMetadata};
 use magnetar_proto_base::checksum::crc32c;
 
-#[expect(deprecated, reason = "released path")]
+#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
 pub use crate::compat::broker_metadata_prefix;
 
-/// Announces a checksum.
+/// The magic number that precedes an entry's checksum.
 pub const MAGIC_CHECKSUM: u16 = 0x0e01;
 
-/// Announces metadata written by the broker.
+/// The magic number that precedes broker entry metadata.
 pub const MAGIC_BROKER_METADATA: u16 = 0x0e02;
 
 const MAGIC_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 4;
 const LENGTH_BYTES: usize = 4;
 
-/// An entry taken apart. Every part is a slice of the entry.
+/// The parts of a stored entry. All byte fields share the entry's memory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parts {
-    /// What the broker wrote in front, if it did.
+    /// The metadata that the broker prepended to the entry, if any.
     pub broker_metadata: Option<BrokerEntryMetadata>,
-    /// Everything that goes to a consumer: the entry without the broker's metadata.
+    /// The entry without the broker's metadata, which is the part that consumers receive.
     pub headers_and_payload: Bytes,
-    /// The producer's checksum, unverified.
+    /// The checksum that the producer sent, not yet verified.
     pub checksum: Option<u32>,
-    /// Encoded `MessageMetadata`.
+    /// The encoded `MessageMetadata`.
     pub metadata: Bytes,
-    /// The message, or the batch; perhaps compressed and encrypted.
+    /// The payload of the message or batch, which may be compressed and encrypted.
     pub payload: Bytes,
 }
 
-/// The bytes are not an entry.
+/// An error from parsing a stored entry.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum EntryError {
-    /// A part ends behind the end of the entry.
-    #[error("entry ends inside its {0}")]
+    /// A part extends past the end of the entry. The string names that part.
+    #[error("the entry is truncated in its {0}")]
     Truncated(&'static str),
-    /// The broker's metadata is not valid protobuf.
+    /// The broker entry metadata is not valid protobuf.
     #[error("malformed broker entry metadata: {0}")]
     BrokerMetadata(#[from] prost::DecodeError),
 }
 
-/// The stored checksum is not that of the bytes.
+/// The error when an entry's checksum does not match its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("checksum is {actual:08x}, but the producer sent {expected:08x}")]
+#[error("the message's checksum is {actual:08x}, but the producer sent {expected:08x}")]
 pub struct ChecksumMismatch {
-    /// As sent.
+    /// The checksum that the producer sent.
     pub expected: u32,
-    /// As computed.
+    /// The checksum that was computed from the received bytes.
     pub actual: u32,
 }
 
-/// Takes a stored entry, or the payload of a SEND or MESSAGE frame, apart. Does not verify the checksum.
+/// Splits a stored entry, or the payload of a SEND or MESSAGE frame, into its parts. Does not verify the
+/// checksum.
 pub fn split(entry: &Bytes) -> Result<Parts, EntryError> {
     let mut rest = entry.clone();
     let broker_metadata = match take_broker_metadata(&mut rest)? {
@@ -74,14 +75,14 @@ pub fn split(entry: &Bytes) -> Result<Parts, EntryError> {
     Ok(Parts { broker_metadata, headers_and_payload, checksum, metadata, payload: rest })
 }
 
-/// The entry without the broker's metadata: what is sent to a consumer.
+/// Returns the entry without its broker entry metadata, which is the part that is sent to consumers.
 pub fn headers_and_payload(entry: &Bytes) -> Result<Bytes, EntryError> {
     let mut rest = entry.clone();
     take_broker_metadata(&mut rest)?;
     Ok(rest)
 }
 
-/// The encoded `MessageMetadata` of a stored entry.
+/// Returns the encoded `MessageMetadata` of a stored entry.
 pub(super) fn metadata(entry: &Bytes) -> Result<Bytes, EntryError> {
     let mut rest = entry.clone();
     take_broker_metadata(&mut rest)?;
@@ -89,7 +90,8 @@ pub(super) fn metadata(entry: &Bytes) -> Result<Bytes, EntryError> {
     take_sized(&mut rest, "message metadata")
 }
 
-/// Checks the producer's checksum over what a SEND carried. An entry without one passes: very old clients send none.
+/// Verifies the producer's checksum on the payload of a SEND frame. A message without a checksum is accepted,
+/// because very old clients send none.
 pub fn verify_checksum(headers_and_payload: &[u8]) -> Result<(), ChecksumMismatch> {
     let Some((header, covered)) = headers_and_payload.split_at_checked(MAGIC_BYTES + CHECKSUM_BYTES) else {
         return Ok(());
@@ -101,16 +103,15 @@ pub fn verify_checksum(headers_and_payload: &[u8]) -> Result<(), ChecksumMismatc
     if expected == actual { Ok(()) } else { Err(ChecksumMismatch { expected, actual }) }
 }
 
-/// Lays out a message as a producer does, with magic and checksum. Copies the payload: this is the client's side.
+/// Builds a message as a producer sends it, with the magic number and checksum. This copies the payload, and
+/// is intended for clients.
 pub fn build(metadata: &MessageMetadata, payload: &[u8]) -> Bytes {
     let metadata_len = metadata.encoded_len();
     let header_len = MAGIC_BYTES + CHECKSUM_BYTES;
     let mut out = BytesMut::with_capacity(header_len + LENGTH_BYTES + metadata_len + payload.len());
     out.put_u16(MAGIC_CHECKSUM);
     out.put_u32(0);
-    out.put_u32(
-        u32::try_from(metadata_len).expect("metadata is bounded by the frame limit, far below 4 GiB"),
-    );
+    out.put_u32(u32::try_from(metadata_len).expect("the frame size limit keeps metadata far below 4 GiB"));
     metadata.encode_raw(&mut out);
     out.put_slice(payload);
     let checksum = crc32c(&out[header_len..]);

@@ -1,10 +1,12 @@
-//! Frames: `total u32 | command length u32 | BaseCommand`, and for SEND and MESSAGE then the message itself.
+//! Encodes and decodes Pulsar frames. A frame contains a command; SEND and MESSAGE frames also contain a
+//! message.
 //!
 //! ```text
 //! simple   total | cmdLen | BaseCommand
 //! payload  total | cmdLen | BaseCommand | 0x0e01 | crc32c | metaLen | MessageMetadata | payload
 //! ```
-//! `total` counts everything after itself, `cmdLen` only the command. All numbers are big-endian.
+//! `total` is a u32 that counts all bytes after itself, and `cmdLen` is a u32 that counts only the command.
+//! All numbers are big-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -13,41 +15,43 @@ use super::api::BaseCommand;
 use super::command::{Command, kind};
 use magnetar_proto_base::read_buffer::{PREFIX_BYTES, take_frame};
 
-#[expect(deprecated, reason = "released path")]
+#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
 pub use crate::compat::MAX_COMMAND_SIZE;
 pub use magnetar_proto_base::read_buffer::FrameTooLarge;
 
-/// Largest message (metadata and payload) that a broker takes unless told otherwise; announced in CONNECTED.
+/// The default maximum size of a message, including its metadata. The broker announces its limit in
+/// CONNECTED.
 pub const MAX_MESSAGE_SIZE: usize = 5 * 1024 * 1024;
 
-/// Room for the command: a frame may be this much longer than its message.
+/// Number of bytes by which a frame may exceed the maximum message size, to fit the command.
 pub const FRAME_PADDING: usize = 10 * 1024;
 
-/// Largest frame with the default message size.
+/// Maximum frame size for the default maximum message size.
 pub const MAX_FRAME_SIZE: usize = MAX_MESSAGE_SIZE + FRAME_PADDING;
 
-/// Width of the field that gives the command's length.
+/// Size of the field that holds the command's length.
 const COMMAND_LENGTH_BYTES: usize = 4;
 
-/// One received frame.
+/// A decoded Pulsar frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// What the peer says.
+    /// The command that the peer sent.
     pub command: Command,
-    /// The bytes after the command, unchanged: a slice of the read buffer. `None` if there are none.
+    /// The unchanged bytes after the command, or `None` if there are none. They share the read buffer's
+    /// memory.
     pub payload: Option<Bytes>,
 }
 
-/// Why a connection's bytes make no sense any more. Every one of them means: close the connection.
+/// An error from decoding a Pulsar frame. After any of these errors, the connection must be closed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum FrameError {
-    /// Over the decoder's limit.
+    /// The frame or its command exceeds the decoder's size limit.
     #[error(transparent)]
     TooLarge(#[from] FrameTooLarge),
-    /// A command of a type that this protocol version does not have.
+    /// The command's type number is not defined in the supported protocol version.
     #[error("unknown command type {0}")]
     UnknownCommand(i32),
-    /// The lengths contradict each other, or the command's type its body.
+    /// The frame's lengths are inconsistent, or the command's type does not match its body.
     #[error("malformed frame: {0}")]
     Malformed(&'static str),
     /// The command is not valid protobuf.
@@ -55,7 +59,8 @@ pub enum FrameError {
     Command(#[from] prost::DecodeError),
 }
 
-/// Splits a connection's bytes into frames. Holds no bytes itself: what is incomplete stays in the caller's buffer.
+/// A decoder that splits a connection's bytes into frames. It buffers nothing; incomplete frames stay in the
+/// caller's buffer.
 #[derive(Clone, Debug)]
 pub struct Decoder {
     pub(crate) max_frame: usize,
@@ -63,14 +68,16 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// `max_frame`: largest `total` accepted, in bytes; see [`MAX_FRAME_SIZE`]. A command may fill the frame.
+    /// Creates a decoder that accepts frames of up to `max_frame` bytes, excluding the length prefix; see
+    /// [`MAX_FRAME_SIZE`]. A command may fill the whole frame.
     pub const fn new(max_frame: usize) -> Self {
         Self { max_frame, max_command: max_frame }
     }
 
-    /// Takes the next frame from `buf`. `Ok(None)`: read more into `buf`, which now has room for the rest of the frame.
+    /// Decodes the next frame from `buf`. Returns `Ok(None)` if more bytes are needed, after growing `buf` to
+    /// fit the rest of the frame.
     ///
-    /// After an error the buffer's content is unspecified and the connection must be closed.
+    /// After an error, the buffer's content is unspecified and the connection must be closed.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         match take_frame(buf, self.max_frame)? {
             Some(frame) => decode_frame(frame, self.max_command).map(Some),
@@ -79,27 +86,29 @@ impl Decoder {
     }
 }
 
-/// Appends a simple frame.
+/// Appends a frame that contains only a command to `out`.
 pub fn encode(command: Command, out: &mut BytesMut) {
     encode_with_payload(command, 0, out);
 }
 
-/// Appends a payload frame up to and including the command. The caller sends `payload_len` bytes after it, unchanged.
+/// Appends the part of a frame that precedes the payload. The caller must send `payload_len` bytes after it.
 pub fn encode_with_payload(command: Command, payload_len: usize, out: &mut BytesMut) {
     let command = BaseCommand { r#type: kind(&command) as i32, body: Some(command) };
     let command_len = command.encoded_len();
     let total = COMMAND_LENGTH_BYTES + command_len + payload_len;
     out.reserve(PREFIX_BYTES + COMMAND_LENGTH_BYTES + command_len);
-    out.put_u32(u32::try_from(total).expect("frames are bounded by the frame limit, far below 4 GiB"));
+    out.put_u32(u32::try_from(total).expect("the frame size limit keeps frames far below 4 GiB"));
     out.put_u32(command_len as u32);
     command.encode_raw(out);
 }
 
 fn decode_frame(mut frame: Bytes, max_command: usize) -> Result<Frame, FrameError> {
-    let command_len =
-        frame.try_get_u32().map_err(|_| FrameError::Malformed("shorter than its header"))? as usize;
+    let command_len = frame
+        .try_get_u32()
+        .map_err(|_| FrameError::Malformed("the frame is too short to contain a command length"))?
+        as usize;
     if command_len > frame.len() {
-        return Err(FrameError::Malformed("command longer than its frame"));
+        return Err(FrameError::Malformed("the command is longer than its frame"));
     }
     if command_len > max_command {
         return Err(FrameTooLarge { size: command_len, max: max_command }.into());
@@ -113,10 +122,10 @@ fn decode_command(bytes: Bytes) -> Result<Command, FrameError> {
     let BaseCommand { r#type, body } = BaseCommand::decode(bytes)?;
     match body {
         Some(command) if kind(&command) as i32 == r#type => Ok(command),
-        Some(_) => Err(FrameError::Malformed("command type and body differ")),
+        Some(_) => Err(FrameError::Malformed("the command's type does not match its body")),
         None if super::api::base_command::Type::try_from(r#type).is_err() => {
             Err(FrameError::UnknownCommand(r#type))
         }
-        None => Err(FrameError::Malformed("command without a body")),
+        None => Err(FrameError::Malformed("the command has no body")),
     }
 }

@@ -1,8 +1,8 @@
-//! Pulsar's binary protocol and the layout of what it stores: frames, commands, entries, message metadata,
-//! batches.
+//! Encodes and decodes Pulsar's binary protocol and storage formats: frames, commands, entries, message
+//! metadata and batches.
 //!
-//! Called by the broker, by our client, and by readers of entries. It must never know about sessions: which
-//! command is allowed when, and what an id refers to, is the caller's business.
+//! The broker, Magnetar's client and readers of stored entries use this crate. It must never track session
+//! state: the caller decides which commands are allowed and what ids refer to.
 //!
 //! This crate is internal. Programs use it as `magnetar_proto::pulsar`.
 #![warn(missing_docs)]
@@ -16,11 +16,12 @@ pub mod message;
 pub mod stamp;
 
 pub use command::Command;
-#[expect(deprecated, reason = "released path")]
+#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
 pub use compat::base64;
 
-/// Generated from `schema/pulsar.proto`. Required fields that a peer left out decode to their default value.
-#[expect(missing_docs, reason = "generated; the schema says what there is to say")]
+/// The protocol messages, generated from `schema/pulsar.proto`. A required field that a peer omitted decodes
+/// to its default value.
+#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,
@@ -33,8 +34,8 @@ pub mod api {
     include!(concat!(env!("OUT_DIR"), "/magnetar.pulsar.rs"));
 }
 
-/// Generated from `schema/managed_ledger.proto`: what managed ledgers and cursors persist.
-#[expect(missing_docs, reason = "generated; the schema says what there is to say")]
+/// The records that managed ledgers and cursors persist, generated from `schema/managed_ledger.proto`.
+#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,

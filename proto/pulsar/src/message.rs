@@ -1,8 +1,9 @@
-//! A lazy reading of `MessageMetadata`: one pass over the bytes that keeps what a broker needs of each message and skips
-//! the rest (properties, encryption keys, schema version) unparsed. Strings and keys are slices of the metadata.
+//! Extracts the fields of `MessageMetadata` that a broker needs, in one pass and without copying. Other
+//! fields (properties, encryption keys, schema version) are skipped unparsed.
 //!
-//! It agrees with a full protobuf decode wherever that succeeds and the required fields are there (a property test holds
-//! it to that); unlike one it does not look into nested messages and does not check text for UTF-8.
+//! The result agrees with a full protobuf decode whenever that succeeds and the required fields are present;
+//! a property test checks this. Unlike a full decode, the scan does not parse nested messages or validate
+//! UTF-8.
 
 use base64::alphabet;
 use base64::engine::{Engine, GeneralPurpose, GeneralPurposeConfig};
@@ -11,79 +12,79 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::entry::{self, EntryError};
 
-/// What a broker wants to know about a message. Times are milliseconds since 1970.
+/// The fields of a message's metadata that a broker needs. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Who sent it.
+    /// The name of the producer that sent the message.
     pub producer_name: Bytes,
-    /// The producer's number for it; of a batch, the lowest.
+    /// The sequence id that the producer assigned. For a batch, this is the lowest sequence id.
     pub sequence_id: u64,
-    /// Of a batch, the highest sequence id, if the producer says so.
+    /// The highest sequence id in a batch, if the producer set it.
     pub highest_sequence_id: Option<u64>,
-    /// When the producer made it, by its own clock.
+    /// The publish time, according to the producer's clock.
     pub publish_time: u64,
-    /// Key for routing and compaction, base64-decoded if it was sent so.
+    /// The key for routing and compaction. A key that was sent as base64 is decoded.
     pub partition_key: Option<Bytes>,
-    /// Key for Key_Shared only; wins over the partition key there.
+    /// The ordering key, which Key_Shared subscriptions use in preference to the partition key.
     pub ordering_key: Option<Bytes>,
-    /// Messages in the entry, at least 1.
+    /// Number of messages in the entry, at least 1.
     pub num_messages: u32,
-    /// The payload has the layout of a batch, even if of one message.
+    /// Whether the payload uses the batch layout, which it can even for a single message.
     pub is_batch: bool,
-    /// Not to be delivered before this time on subscriptions that can delay.
+    /// The earliest delivery time, for subscriptions that support delayed delivery.
     pub deliver_at_time: Option<i64>,
-    /// Internal marker: never delivered to a client.
+    /// The marker type, if the entry is an internal marker. Markers are never delivered to clients.
     pub marker_type: Option<i32>,
-    /// Part of a larger message.
+    /// The chunk information, if the entry is one chunk of a larger message.
     pub chunk: Option<Chunk>,
-    /// A deletion of its key, for compaction.
+    /// Whether the value is null, which makes compaction delete the message's key.
     pub null_value: bool,
-    /// Number of the `CompressionType`, known to us or not.
+    /// The raw `CompressionType` number, which may be unknown to this version.
     pub compression: i32,
-    /// Payload size before compression, in bytes.
+    /// The payload size before compression, in bytes.
     pub uncompressed_size: u32,
-    /// Arrived from another cluster.
+    /// Whether the message was replicated from another cluster.
     pub has_replicated_from: bool,
-    /// At least one encryption key is present: the payload is opaque.
+    /// Whether the metadata has an encryption key, in which case the broker cannot read the payload.
     pub is_encrypted: bool,
-    /// Transaction id: (most, least) significant bits.
+    /// The transaction id as (most significant bits, least significant bits).
     pub txn: Option<(u64, u64)>,
 }
 
-/// A message's place among the chunks of a larger one.
+/// The position of one chunk within a chunked message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Shared by all chunks of one message of one producer.
+    /// The id that all chunks of the same message from one producer share.
     pub uuid: Bytes,
-    /// From 0.
+    /// The index of this chunk, starting at 0.
     pub id: i32,
-    /// Number of chunks.
+    /// Total number of chunks in the message.
     pub total: i32,
 }
 
-/// The bytes are not a message's metadata.
+/// An error from parsing a message's metadata.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MetadataError {
-    /// The entry around it is malformed.
+    /// The entry that contains the metadata is malformed.
     #[error(transparent)]
     Entry(#[from] EntryError),
-    /// Not valid protobuf.
+    /// The metadata is not valid protobuf.
     #[error("malformed message metadata: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// A field has another wire type than the schema says, or ends behind the end.
-    #[error("malformed message metadata: field {0}")]
+    /// The field with this number has the wrong wire type or is truncated.
+    #[error("malformed message metadata: field {0} has the wrong wire type or is truncated")]
     Field(u32),
-    /// A field that every message must have is missing.
-    #[error("message metadata lacks its {0}")]
+    /// A required field is missing.
+    #[error("message metadata has no {0}")]
     Missing(&'static str),
 }
 
-/// Reads the metadata of a stored entry, or of the payload of a SEND frame.
+/// Extracts the metadata summary from a stored entry or from the payload of a SEND frame.
 pub fn summarize_entry(entry: &Bytes) -> Result<Summary, MetadataError> {
     summarize(&entry::metadata(entry)?)
 }
 
-/// Reads an encoded `MessageMetadata`.
+/// Extracts the fields that a broker needs from an encoded `MessageMetadata`.
 pub fn summarize(metadata: &Bytes) -> Result<Summary, MetadataError> {
     let mut scan = Scan::default();
     let mut rest = metadata.clone();
@@ -94,7 +95,7 @@ pub fn summarize(metadata: &Bytes) -> Result<Summary, MetadataError> {
     scan.finish()
 }
 
-/// Field numbers of `MessageMetadata`.
+/// The protobuf field numbers of `MessageMetadata`.
 mod field {
     pub(super) const PRODUCER_NAME: u32 = 1;
     pub(super) const SEQUENCE_ID: u32 = 2;
@@ -118,7 +119,8 @@ mod field {
     pub(super) const CHUNK_ID: u32 = 29;
 }
 
-/// The fields read so far. As in any protobuf, the last occurrence of a field wins.
+/// The metadata fields that have been read so far. As in any protobuf decoder, the last occurrence of a field
+/// wins.
 #[derive(Default)]
 struct Scan {
     producer_name: Option<Bytes>,
@@ -151,7 +153,8 @@ impl Scan {
         }
     }
 
-    /// Narrower types are truncated, as protobuf does.
+    /// Stores the value of a varint field. A value that is too wide for the field's type is truncated, as
+    /// protobuf specifies.
     fn varint(&mut self, tag: u32, value: u64) -> Result<(), MetadataError> {
         let summary = &mut self.summary;
         match tag {
@@ -221,14 +224,15 @@ impl Scan {
             _ => None,
         };
         if self.key_is_base64 {
-            // A key that claims to be base64 and is not still is a key: it is used as it came.
+            // A key that is flagged as base64 but does not decode is used unchanged.
             summary.partition_key = summary.partition_key.map(|key| decode_base64(&key).unwrap_or(key));
         }
         Ok(summary)
     }
 }
 
-/// Bytes that a client sent as base64. As Java does, takes any value in the bits that fill no byte.
+/// Decodes standard base64, or returns `None` if the text is invalid. Like Java's decoder, this accepts
+/// non-zero trailing bits.
 pub fn decode_base64(text: &[u8]) -> Option<Bytes> {
     static ENGINE: GeneralPurpose = GeneralPurpose::new(
         &alphabet::STANDARD,

@@ -1,4 +1,5 @@
-//! Packets, digests and records of BookKeeper: ledger 1, entry 0, no LAC, length 5, payload "hello", empty password.
+//! Tests BookKeeper packets, digests and records against golden bytes. The vectors use ledger 1, entry 0, no
+//! LAC, length 5, the payload "hello" and an empty password.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestMismatch, DigestType, Sealed};
@@ -186,7 +187,8 @@ fn what_is_not_version_2_is_told_apart() {
     assert_eq!(frame::Protocol::of(&hex("47455420")), None);
 }
 
-/// A negative entry id marks the journal's own records: an add with one must never reach it.
+/// The journal uses negative entry ids for its own records, so an add with a negative id must never reach the
+/// journal.
 #[test]
 fn an_add_with_a_negative_id_is_refused() {
     for ids in ["0000000000000001 fffffffffffff000", "ffffffffffffffff 0000000000000000"] {
@@ -230,7 +232,8 @@ fn closed_ledger() -> LedgerMetadata {
     }
 }
 
-/// "BookieMetadataFormatVersion\t3\n", length, then the fields in the order of their numbers.
+/// The encoded metadata of a closed ledger: "BookieMetadataFormatVersion\t3
+/// ", the length, and the fields in field number order.
 const CLOSED_LEDGER: &str = "426f6f6b69654d65746164617461466f726d617456657273696f6e 09 33 0a 29 \
     0801 1001 1846 2009 2803 320b 0a07626b3a33313831 1000 3803 4200 4801 5003 5a06 0a0161 120162 6004";
 

@@ -1,4 +1,5 @@
-//! BookKeeper's packets, entries and records: what was put in comes out, and noise is a value or an error.
+//! Tests that BookKeeper packets, entries and records round-trip, and that random bytes never make a decoder
+//! panic.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestType};
@@ -150,7 +151,7 @@ fn ledger_metadata() -> impl Strategy<Value = LedgerMetadata> {
     )
 }
 
-/// The frame without its length, which must be right.
+/// Asserts that the frame's length prefix is correct, and returns the frame without it.
 fn unframed(mut frame: BytesMut) -> Bytes {
     let body = frame.split_off(4);
     assert_eq!(u32::from_be_bytes(frame[..].try_into().unwrap()) as usize, body.len());

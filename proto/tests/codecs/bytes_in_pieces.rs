@@ -1,4 +1,4 @@
-//! How a stream of frames behaves when the network cuts it up, lies about lengths, or sends noise. Both protocols.
+//! Tests the Pulsar and BookKeeper frame decoders with fragmented streams, false lengths and random bytes.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::bookkeeper;
@@ -8,7 +8,8 @@ use proptest::prelude::*;
 
 use crate::strategies::{bytes, command};
 
-/// What a decoder may allocate beyond the announced frame: one read's worth.
+/// Maximum number of bytes that a decoder may allocate beyond the announced frame, which is enough for one
+/// read.
 const READ_ROOM_BYTES: usize = 64 * 1024;
 
 fn frame() -> impl Strategy<Value = Frame> {
@@ -66,7 +67,8 @@ proptest! {
         prop_assert!(buf.capacity() <= (1 << 16) + READ_ROOM_BYTES);
     }
 
-    /// Noise rarely gets past the length field: here the lengths are right and only the command is noise.
+    /// Random bytes rarely pass the length checks, so this test uses valid lengths and randomizes only the
+    /// command.
     #[test]
     fn any_command_bytes_are_a_command_or_an_error(noise in vec(any::<u8>(), 0..100)) {
         let mut buf = BytesMut::new();

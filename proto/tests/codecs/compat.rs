@@ -1,4 +1,4 @@
-//! The deprecated items behave as they did in release ec3e3f6.
+//! Tests that the deprecated items behave as they did in release ec3e3f6.
 #![expect(deprecated, reason = "these items are under test")]
 
 use magnetar_proto::bookkeeper::entry::{Digest, DigestMismatch, DigestType};

@@ -1,4 +1,4 @@
-//! Frames and entries of Pulsar, byte by byte.
+//! Tests Pulsar frames and entries against golden bytes.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::checksum::crc32;
@@ -8,7 +8,7 @@ use magnetar_proto::pulsar::{Command, batch, entry, message};
 
 use crate::hex;
 
-/// producer "p", sequence 2, publish time 3; payload "hi".
+/// An encoded message with producer name "p", sequence id 2, publish time 3 and payload "hi".
 const MESSAGE: &str = "0e01 41955213 00000007 0a0170 1002 1803 6869";
 
 fn position(ledger_id: u64, entry_id: u64) -> MessageIdData {
@@ -38,7 +38,7 @@ fn simple_frames() -> Vec<(&'static str, Command)> {
             .into(),
         ),
         (
-            // A duplicate is answered with both ids -1, which an unsigned varint writes in ten bytes.
+            // The receipt for a duplicate has -1 as both ids, and each takes ten bytes as an unsigned varint.
             "00000024 00000020 0807 3a1c 0801 1002 1a16 08ffffffffffffffffff01 10ffffffffffffffffff01",
             CommandSendReceipt {
                 producer_id: 1,
@@ -201,7 +201,10 @@ fn a_changed_bit_fails_the_checksum_wherever_it_is_covered() {
     for index in 2..message.len() {
         let mut changed = message.clone();
         changed[index] ^= 1;
-        assert!(entry::verify_checksum(&changed).is_err(), "byte {index}");
+        assert!(
+            entry::verify_checksum(&changed).is_err(),
+            "the checksum did not detect a change in byte {index}"
+        );
     }
 }
 
@@ -255,11 +258,11 @@ fn a_command_of_a_later_protocol_is_named() {
 #[test]
 fn contradictory_frames_are_malformed() {
     for bytes in [
-        "00000000",                       // no room for the command's length
-        "00000004 00000001",              // command longer than the frame
-        "00000004 00000000",              // no command
-        "00000006 00000002 0812",         // type without body
-        "00000009 00000005 0813 9201 00", // PONG's type, PING's body
+        "00000000",                       // The command length is missing.
+        "00000004 00000001",              // The command is longer than the frame.
+        "00000004 00000000",              // The command is empty.
+        "00000006 00000002 0812",         // The command has a type but no body.
+        "00000009 00000005 0813 9201 00", // The type is PONG, but the body is PING.
     ] {
         let mut buf = BytesMut::from(&hex(bytes)[..]);
         let result = Decoder::new(MAX_FRAME_SIZE).decode(&mut buf);

@@ -1,4 +1,5 @@
-//! Entries, message metadata and batches: what was put in comes out, and noise is a value or an error.
+//! Tests that Pulsar entries, message metadata and batches round-trip, and that random bytes never make a
+//! decoder panic.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_proto::pulsar::api::*;
@@ -10,7 +11,7 @@ use prost::Message;
 
 use crate::strategies::{bytes, message_metadata};
 
-/// What the scanner must find, taken from a full decode.
+/// Builds the summary that the scanner must produce, from fully decoded metadata.
 fn expected_summary(metadata: &MessageMetadata, partition_key: Option<Bytes>) -> Summary {
     let chunk = match (&metadata.uuid, metadata.chunk_id, metadata.num_chunks_from_msg) {
         (Some(uuid), Some(id), Some(total)) => Some(Chunk { uuid: uuid.clone().into(), id, total }),
@@ -50,7 +51,8 @@ proptest! {
         prop_assert_eq!(summary, expected_summary(&metadata, key));
     }
 
-    /// Fields repeated or of the wrong type, as only noise has them: where a full decode succeeds, so does the summary.
+    /// Random bytes add repeated fields and wrong wire types. Whenever a full decode accepts the input, the
+    /// summary must accept it too.
     #[test]
     fn the_summary_agrees_with_a_full_decode_of_noise(
         metadata in message_metadata(),
@@ -124,7 +126,7 @@ proptest! {
 
 #[test]
 fn a_key_sent_as_base64_is_decoded_unless_it_is_none() {
-    // The third has bits that fill no byte.
+    // The third key has non-zero trailing bits.
     for (sent, expected) in [("aGVsbG8=", &b"hello"[..]), ("no base64!", b"no base64!"), ("Zh==", b"f")] {
         let metadata = MessageMetadata {
             partition_key: Some(sent.into()),

@@ -1,4 +1,4 @@
-//! Arbitrary well-formed values.
+//! Provides proptest strategies that generate well-formed protocol values.
 
 use bytes::Bytes;
 use magnetar_proto::ids::{EntryId, LedgerId};
@@ -38,7 +38,7 @@ fn message_id() -> impl Strategy<Value = MessageIdData> {
     )
 }
 
-/// The commands of the data path, and some large ones.
+/// Generates the data path commands and some of the large, boxed commands.
 pub(crate) fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         Just(CommandPing {}.into()),
@@ -106,7 +106,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Metadata of which any optional field may be missing.
+/// Generates message metadata in which any optional field may be missing.
 pub(crate) fn message_metadata() -> impl Strategy<Value = MessageMetadata> {
     let required = any::<(String, u64, u64)>();
     let keys = (option::of("[a-zA-Z0-9+/]{0,12}=?=?"), option::of(bytes(12)), any::<Option<bool>>());

@@ -5,15 +5,16 @@ use std::time::Duration;
 /// Delay before a bookie that refused a batch read is asked again. It may have been upgraded by then.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The support of one bookie for batch reads.
+/// Whether one bookie is known to support batch reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BatchSupport {
-    /// The bookie has not been asked yet.
+    /// No batch read has been sent to the bookie yet.
     #[default]
     Unknown,
     /// The bookie has answered a batch read.
     Known,
-    /// The bookie refused or did not answer its first batch read, and is not asked before this time.
+    /// The bookie rejected or did not answer its first batch read. No batch read is sent to it before this
+    /// time.
     RefusedUntil(Duration),
 }
 
@@ -33,7 +34,8 @@ impl BatchSupport {
         *self = Self::RefusedUntil(now + RETRY_DELAY);
     }
 
-    /// Records a missing answer. This counts as a refusal unless the bookie has answered before.
+    /// Records that a batch read got no response. This counts as a rejection unless the bookie has answered a
+    /// batch read before.
     pub fn on_silence(&mut self, now: Duration) {
         if *self != Self::Known {
             self.on_refusal(now);

@@ -1,8 +1,8 @@
-//! Items that release ec3e3f6 made public and that the client itself does not use under these names.
+//! Keeps items of earlier releases available under their released names. The client itself does not use them.
 //!
-//! Only code written against that release uses this module, through re-exports at the released paths. No other
-//! module of the crate may depend on it. Enums are re-exported rather than aliased, because the variants of an
-//! alias cannot be imported.
+//! Only code written against those releases uses this module, through re-exports at the released paths. No
+//! other module of the crate may depend on it. Enums are re-exported rather than aliased, because the
+//! variants of an alias cannot be imported.
 
 #[deprecated(note = "use `protocol::support`")]
 pub mod batching;
@@ -17,9 +17,9 @@ pub mod recoverer {
     use crate::protocol::recovery;
     pub use crate::protocol::recovery::{Action, RecoveryFailure};
 
-    /// See [`recovery::Recovered`].
+    /// A deprecated alias of [`recovery::Recovered`].
     pub type Recovered = recovery::Recovered;
-    /// See [`recovery::RecoveryMachine`].
+    /// A deprecated alias of [`recovery::RecoveryMachine`].
     pub type RecoveryMachine = recovery::RecoveryMachine;
 }
 
@@ -29,11 +29,11 @@ pub(crate) mod recovery {
     use crate::protocol::fencing;
     pub use crate::protocol::fencing::{Answer, Probe, Progress};
 
-    /// See [`fencing::FenceMachine`].
+    /// A deprecated alias of [`fencing::FenceMachine`].
     pub type FenceMachine = fencing::FenceMachine;
-    /// See [`fencing::FoundEntry`].
+    /// A deprecated alias of [`fencing::FoundEntry`].
     pub type FoundEntry = fencing::FoundEntry;
-    /// See [`fencing::ProbeMachine`].
+    /// A deprecated alias of [`fencing::ProbeMachine`].
     pub type ProbeMachine = fencing::ProbeMachine;
 }
 

@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-/// The idle time that may be saved up for a burst.
+/// Maximum idle time that is credited toward a later burst.
 const BURST: Duration = Duration::from_millis(250);
 
-/// A limit in bytes per second. Unlike `RateLimiter`, it allows no burst at time zero.
+/// A rate limiter in bytes per second. Unlike `RateLimiter`, it allows no burst at time zero.
 #[derive(Debug)]
 pub struct Pace {
     per_second: u64,
-    /// The time at which the work so far would have ended at the rate.
+    /// The time at which the work recorded so far would have finished at the configured rate.
     paid_at: Duration,
 }
 
 impl Pace {
-    /// Creates a limit. Zero means no limit.
+    /// Creates a rate limiter. A rate of zero means no limit.
     pub fn new(per_second: u64) -> Self {
         Self { per_second, paid_at: Duration::ZERO }
     }
 
-    /// Records finished work and returns the delay before the next.
+    /// Records `amount` bytes of finished work, and returns how long the caller must wait before doing more.
     pub fn done(&mut self, now: Duration, amount: u64) -> Duration {
         if self.per_second == 0 {
             return Duration::ZERO;

@@ -6,10 +6,11 @@ use std::collections::VecDeque;
 /// The number of read positions that are remembered for one ledger.
 const POSITIONS_MAX: usize = 4;
 
-/// The positions at which recent reads ended. `T` stands for the entries that were loaded ahead.
+/// The positions at which recent reads of a ledger ended. `T` holds the entries that were read ahead from a
+/// position.
 #[derive(Debug)]
 pub struct ReadAhead<T> {
-    /// Ordered from the least to the most recently used.
+    /// The tracked positions with their read-ahead entries, from least to most recently used.
     positions: VecDeque<(EntryId, Option<T>)>,
 }
 

@@ -1,4 +1,5 @@
-//! An established connection: one task runs three futures, which write, read, and watch for silence.
+//! Drives an established bookie connection. One task runs three futures, which write requests, read responses
+//! and enforce timeouts.
 
 use super::Shared;
 use super::outstanding::{Admission, Answered, Outstanding, Waiting};
@@ -15,21 +16,24 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 
-/// A request without an answer for so long has failed; without any answer at all, so has the connection.
+/// Timeout for a bookie's response. A request fails after this time, and the whole connection fails if no
+/// response at all arrives within it.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// How often requests are looked through for late ones.
+/// Interval between checks for timed-out requests.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest answer: a full-sized Pulsar message with the headers of both protocols.
+/// Maximum response frame size: the largest Pulsar message plus the headers of both protocols.
 const FRAME_BYTES_MAX: usize = frame::MAX_FRAME_SIZE + 64 * 1024;
-/// Room made for each read from the socket.
+/// Buffer capacity that is reserved for each read from the socket.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The state that the three futures share. The locks are never contended: one task runs them all.
+/// The state shared by a connection's write, read and timeout futures. Its locks are never contended, because
+/// one task runs all three.
 pub(super) struct Live<'a> {
     shared: &'a Shared,
     env: &'a Environment,
     outstanding: Mutex<Outstanding>,
-    /// When an answer came last, or a request went out to an idle bookie.
+    /// The time of the last response, or of the first request after an idle period. The connection timeout
+    /// counts from here.
     progress: Mutex<Duration>,
     sent: Notify,
 }
@@ -45,13 +49,13 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// Serves `batch` and what is queued after it until the connection ends. What is then left in `batch` was not sent;
-    /// everything sent has its outcome.
+    /// Sends `batch` and all later requests until the connection ends. On return, every sent request has an
+    /// outcome, and any request left in `batch` was not sent.
     pub(super) async fn serve(&self, stream: Stream, batch: &mut Vec<Outgoing>) -> io::Result<()> {
         let end = tokio::select! {
             end = self.write(stream.writer, batch) => end,
             end = self.read(stream.reader) => end,
-            () = self.watch() => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer for 10 s")),
+            () = self.watch() => Err(io::Error::new(io::ErrorKind::TimedOut, "the bookie did not respond for 10 s")),
         };
         let freed = self.outstanding().fail_all();
         self.shared.release(freed);
@@ -78,7 +82,10 @@ impl<'a> Live<'a> {
                 for request in batch.drain(..) {
                     let held = outstanding.admit(request, now, |request| request.encode(&mut slices));
                     if held == Admission::Held {
-                        tracing::trace!("an equal request is on the wire; holding one back");
+                        tracing::trace!(
+                            "a request with the same key is in flight; holding this one until that one \
+                             completes"
+                        );
                     }
                 }
             }
@@ -97,12 +104,13 @@ impl<'a> Live<'a> {
         let mut buffer = BytesMut::with_capacity(READ_BYTES);
         loop {
             if reader.read_buf(&mut buffer).await? == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the bookie"));
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the bookie closed the connection"));
             }
             let now = self.env.clock.now();
             while let Some(packet) = decoder.decode(&mut buffer).map_err(invalid)? {
                 self.complete(v2::decode_response(packet).map_err(invalid)?, now)?;
-                // Thousands of answers may have come at once, and other connections wait.
+                // Thousands of responses can arrive in one read, so the task yields to avoid starving other
+                // connections.
                 tokio::task::consume_budget().await;
             }
             *self.progress() = now;
@@ -117,7 +125,7 @@ impl<'a> Live<'a> {
             Response::Read { ledger_id, entry_id, .. } => Key::Read(*ledger_id, *entry_id),
             Response::BatchRead { request_id, .. } => Key::BatchRead(*request_id),
             Response::Auth(_) => {
-                return Err(invalid("an answer to nothing that was asked"));
+                return Err(invalid("the bookie sent an unexpected authentication response"));
             }
         };
         let Some(Answered { waiting, sent, next }) = self.outstanding().answered(key) else { return Ok(()) };
@@ -136,13 +144,15 @@ impl<'a> Live<'a> {
             (Waiting::BatchRead(reply), Response::BatchRead { code, bodies, .. }) => {
                 let _ = reply.send(Some((code, bodies)));
             }
-            // Given up before. The key names the operation, so no other pair meets here.
+            // The request already timed out. No other combination is possible, because the key includes the
+            // operation.
             _ => {}
         }
         Ok(())
     }
 
-    /// Gives up late requests; ends when there has been no answer at all for too long. Sleeps only while requests wait.
+    /// Fails the requests that time out, and returns when the bookie has sent no response at all for the
+    /// timeout. Runs its timer only while requests are outstanding.
     async fn watch(&self) {
         loop {
             if self.outstanding().is_empty() {

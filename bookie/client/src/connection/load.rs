@@ -1,16 +1,16 @@
-//! How many bytes wait for a bookie, and for how long.
+//! Tracks how many bytes are outstanding on each bookie connection, and for how long.
 //!
-//! Entries that are not acknowledged are bounded by the caller's budget; the copies for all bookies share
-//! their memory. Acknowledged entries are kept only for bookies that lag behind the ack quorum: at most
-//! `lag_bytes_max` for each. Beyond it adds to that bookie fail.
+//! The caller's own limit bounds the unacknowledged entries, whose memory is shared by the requests to all
+//! bookies. Acknowledged entries stay in memory only for bookies that lag behind the ack quorum, up to
+//! `lag_bytes_max` per bookie. Beyond that limit, adds to the bookie fail.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// What the writers of a client have in flight together.
+/// The total bytes that all writers of a client have in flight, and the limit on a bookie's lag.
 #[derive(Debug)]
 pub(crate) struct Load {
-    /// Bytes of all entries that are not acknowledged, each counted once.
+    /// Total bytes of all unacknowledged entries, counting each entry once rather than per replica.
     in_flight: AtomicUsize,
     lag_bytes_max: usize,
 }
@@ -20,29 +20,29 @@ impl Load {
         Self { in_flight: AtomicUsize::new(0), lag_bytes_max }
     }
 
-    /// A writer's part of what is in flight has changed.
+    /// Changes one writer's contribution to the in-flight total from `from` to `to` bytes.
     pub(crate) fn change(&self, from: usize, to: usize) {
-        // Wraps around as often as it wraps back.
+        // A decrease wraps in the subtraction and wraps back in the addition, so the total is correct.
         self.in_flight.fetch_add(to.wrapping_sub(from), Ordering::Relaxed);
     }
 
-    /// More unanswered bytes than this mean that the bookie lags too far behind.
+    /// Returns the maximum outstanding bytes for one bookie. A bookie above this limit lags too far behind.
     fn unanswered_max(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed).saturating_add(self.lag_bytes_max)
     }
 }
 
-/// How quick the adds of one connection are.
+/// The add latency statistics of one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AddTimes {
-    /// Adds answered so far, and what they took together.
+    /// Number of adds that have received a response. `took` is the sum of their latencies.
     pub(crate) answered: u64,
     pub(crate) took: Duration,
-    /// Adds wait, and this is when the last answer came, or the first of them was queued.
+    /// The time since which pending adds have waited without any response, or `None` if no adds are pending.
     pub(crate) waiting_since: Option<Duration>,
 }
 
-/// The adds of one connection that have no outcome yet, queued or sent.
+/// The counters for one connection's adds: the outstanding bytes, whether queued or sent, and the latency.
 #[derive(Debug, Default)]
 pub(super) struct Adds {
     bytes: AtomicUsize,
@@ -52,7 +52,8 @@ pub(super) struct Adds {
 }
 
 impl Adds {
-    /// Counts an add; false when the bookie lags too far behind. Must be released in either case.
+    /// Counts an add as outstanding, and returns false if the bookie lags too far behind. The caller must
+    /// call `release` in both cases.
     pub(super) fn take(&self, bytes: usize, load: &Load, now: impl FnOnce() -> Duration) -> bool {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         if before == 0 {
@@ -103,12 +104,12 @@ mod tests {
     fn a_bookie_may_lag_by_so_much_behind_what_is_acknowledged_and_no_more() {
         let (load, adds) = (Load::new(100), Adds::default());
         let take = |bytes| adds.take(bytes, &load, || Duration::ZERO);
-        // However much is in flight: while nothing is acknowledged, no bookie is behind.
+        // While nothing is acknowledged, no bookie is lagging, however many bytes are in flight.
         load.change(0, 1_000);
         assert!(take(1_000));
         load.change(1_000, 500);
         load.change(500, 0);
-        assert!(!take(1), "all of it is acknowledged elsewhere");
+        assert!(!take(1), "the other bookies have acknowledged all of these bytes");
         adds.release(1);
         adds.release(950);
         assert!(take(50));

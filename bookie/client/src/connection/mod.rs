@@ -1,9 +1,9 @@
-//! One connection to one bookie, speaking BookKeeper's protocol version 2 over TCP or TLS.
+//! Implements one connection to one bookie, using version 2 of BookKeeper's protocol over TCP or TLS.
 //!
-//! Callers queue requests under a short lock; a single task writes all that is queued with as few system calls as it
-//! can, and completes requests as answers come. It connects on demand. When the bookie cannot be reached, or the
-//! connection breaks or is silent for too long, every request on it fails: whether it was carried out is unknown.
-//! Nothing here may know what a quorum is.
+//! Callers queue requests under a short lock. A single task connects on demand, writes the queued requests
+//! with as few system calls as possible, and completes requests as responses arrive. If the bookie is
+//! unreachable, or the connection breaks or times out, every request on it fails with an unknown outcome.
+//! This module must never contain quorum logic.
 
 mod live;
 mod load;
@@ -30,21 +30,22 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// What all connections of a client have in common.
+/// The state that all bookie connections of a client share.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) directory: BookieDirectory,
     pub(crate) env: Environment,
-    /// Every connection is upgraded; a bookie that offers no TLS is not spoken to.
+    /// The TLS client. If set, every connection is upgraded to TLS, and connections to bookies without TLS
+    /// fail.
     pub(crate) tls: Option<Arc<TlsClient>>,
     pub(crate) load: Arc<Load>,
 }
 
-/// Longer connection attempts, with their handshakes, are given up.
+/// Timeout for connecting to a bookie, including the TLS handshake.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
 impl Context {
-    /// A connection to a bookie at `host:port` that is ready for requests, upgraded to TLS if that is asked for.
+    /// Connects to the bookie at `host:port`, and upgrades the connection to TLS if TLS is configured.
     pub(crate) async fn dial(&self, address: &str) -> io::Result<Stream> {
         let connected = async {
             let stream = self.env.network.connect(address).await?;
@@ -60,7 +61,8 @@ impl Context {
     }
 }
 
-/// A handle to the connection. Clones share it; its task ends with the last one.
+/// A handle to a bookie connection. Clones share the connection, whose task exits when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub(crate) struct Connection {
     shared: Arc<Shared>,
@@ -81,7 +83,7 @@ struct Queue {
     closed: bool,
 }
 
-/// Dropped with the last handle: tells the task to end.
+/// A guard that stops the connection's task when the last `Connection` handle is dropped.
 struct Alive(Arc<Shared>);
 
 impl Drop for Alive {
@@ -101,14 +103,14 @@ impl Shared {
         queue.waiting.push(request);
         let first = queue.waiting.len() == 1;
         drop(queue);
-        // Only the first request wakes the task, which takes all of them.
+        // Only the first queued request needs to wake the task, because the task drains the whole queue.
         if first {
             self.work.notify_one();
         }
     }
 
-    /// Moves everything queued into `batch`, which must be empty; false when no handle is left. Waits while the queue is
-    /// empty. Cancel-safe.
+    /// Waits for queued requests and moves all of them into `batch`, which must be empty. Returns false when
+    /// the queue is empty and all handles are dropped. Cancel-safe.
     async fn take(&self, batch: &mut Vec<Outgoing>) -> bool {
         loop {
             {
@@ -125,7 +127,7 @@ impl Shared {
         }
     }
 
-    /// An add has its outcome.
+    /// Subtracts the bytes of completed adds from the connection's outstanding total.
     fn release(&self, bytes: usize) {
         self.adds.release(bytes);
     }
@@ -137,7 +139,8 @@ impl Shared {
 }
 
 impl Connection {
-    /// A connection to a bookie, made when first used. Must be called within a tokio runtime.
+    /// Creates a connection to a bookie. The socket is opened by the first request. Must be called within a
+    /// tokio runtime.
     pub(crate) fn open(bookie: BookieId, context: Context) -> Self {
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
@@ -150,8 +153,8 @@ impl Connection {
         Self { _alive: Arc::new(Alive(shared.clone())), shared }
     }
 
-    /// Queues an add; never blocks. Its outcome always arrives. It fails at once when this bookie is too far behind the
-    /// others; see [`Load`].
+    /// Queues an add without blocking. The add always receives an outcome, and fails immediately if this
+    /// bookie lags too far behind the others; see [`Load`].
     pub(crate) fn add(&self, add: Add) {
         let request = Outgoing::Add(add);
         let now = || self.shared.context.env.clock.now();
@@ -161,7 +164,8 @@ impl Connection {
         self.shared.push(request);
     }
 
-    /// Queues a read of an entry, or of the newest one, and gives its answer.
+    /// Queues a read of `entry`, or of the bookie's newest entry if `entry` is `None`. Returns a future for
+    /// the response.
     pub(crate) fn read(
         &self,
         ledger: LedgerId,
@@ -174,8 +178,9 @@ impl Connection {
         async move { answer.await.ok().flatten() }
     }
 
-    /// Queues a read of up to `count` consecutive entries with up to `bytes` in all, and gives its answer: at least one
-    /// entry if there is one. A bookie that does not know such requests closes the connection.
+    /// Queues a read of up to `count` consecutive entries with a total size of up to `bytes`, and returns a
+    /// future for the response. The response contains at least the first entry if it exists. A bookie that
+    /// does not support batch reads closes the connection.
     pub(crate) fn read_batch(
         &self,
         ledger: LedgerId,
@@ -189,7 +194,8 @@ impl Connection {
         async move { answer.await.ok().flatten() }
     }
 
-    /// How quick adds have been so far, and since when they wait.
+    /// Returns the connection's cumulative add latency, and the time since which pending adds have been
+    /// waiting.
     pub(crate) fn add_times(&self) -> AddTimes {
         self.shared.adds.times()
     }

@@ -1,8 +1,9 @@
-//! Matches answers to requests. No socket, no clock.
+//! Matches a bookie's responses to requests. This module uses no socket or clock.
 //!
-//! Answers carry only (operation, ledger, entry). With two equal requests on the wire an answer could be
-//! taken for the other's: a plain read's "absent" for that of a fencing read, or an add of a fenced writer
-//! for the recovery's. So only one request of a key is on the wire at a time; the others are held back.
+//! A response identifies its request only by (operation, ledger, entry). If two requests with the same key
+//! were in flight, their responses could be confused: a plain read's "no such entry" with that of a fencing
+//! read, or a fenced writer's add with a recovery's add. Only one request per key is therefore in flight, and
+//! the others are queued behind it.
 
 use super::request::{AddReply, BatchAnswer, Key, Outgoing, ReadAnswer};
 use hashbrown::HashMap;
@@ -11,15 +12,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The caller that waits for an answer. Dropped unanswered, it tells the caller so.
+/// The reply channel of an in-flight request. Dropping it reports a failure to the caller.
 pub(super) enum Waiting {
-    /// The sender of an add, and the bytes it holds of the connection's allowance.
+    /// The reply channel of an add, and the bytes that the add counts toward the connection's outstanding
+    /// total.
     Add(AddReply, usize),
-    /// The sender of a read.
+    /// The reply channel of a single-entry read.
     Read(oneshot::Sender<ReadAnswer>),
-    /// The sender of a batch read.
+    /// The reply channel of a batch read.
     BatchRead(oneshot::Sender<BatchAnswer>),
-    /// Given up. The key stays taken: an answer that still comes must not be taken for that of a later request.
+    /// The request timed out. Its key stays reserved, so that a late response is not matched to a newer
+    /// request.
     Abandoned,
 }
 
@@ -28,36 +31,38 @@ struct Sent {
     at: Duration,
 }
 
-/// The request that was answered.
+/// The request that a response was matched to.
 pub(super) struct Answered {
-    /// The caller of the request.
+    /// The reply channel of the request.
     pub(super) waiting: Waiting,
-    /// When the request was sent.
+    /// The time at which the request was sent.
     pub(super) sent: Duration,
-    /// The next request of the same key, which may go out now.
+    /// The next queued request with the same key, which may now be sent.
     pub(super) next: Option<Outgoing>,
 }
 
-/// See the module.
+/// The in-flight requests of one connection, and the requests that are queued behind one with the same key.
 #[derive(Default)]
 pub(super) struct Outstanding {
     sent: HashMap<Key, Sent>,
-    /// Requests whose key is on the wire, with the time they came. No queue is empty. There are tens of thousands when many
-    /// ledgers are created right after a start.
+    /// The requests that wait for an in-flight request with the same key, with their arrival times. No queue
+    /// is empty. There can be tens of thousands of requests when many ledgers are created right after
+    /// startup.
     held: HashMap<Key, VecDeque<(Outgoing, Duration)>>,
 }
 
-/// What a request turned into.
+/// The decision whether a request is sent now or queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// Write its bytes now.
+    /// The request is sent now.
     Send,
-    /// An equal request is on the wire.
+    /// The request is queued, because a request with the same key is in flight.
     Held,
 }
 
 impl Outstanding {
-    /// Takes a request; `encode` is called with it if it goes out now.
+    /// Registers a request, and calls `encode` with it if it can be sent now. Otherwise queues it behind the
+    /// in-flight request with the same key.
     pub(super) fn admit(
         &mut self,
         request: Outgoing,
@@ -83,7 +88,7 @@ impl Outstanding {
         }
     }
 
-    /// The request that an answer belongs to.
+    /// Removes and returns the in-flight request that matches a response's key.
     pub(super) fn answered(&mut self, key: Key) -> Option<Answered> {
         let Sent { waiting, at: sent } = self.sent.remove(&key)?;
         let mut held = self.held.remove(&key).unwrap_or_default();
@@ -94,7 +99,8 @@ impl Outstanding {
         Some(Answered { waiting, sent, next })
     }
 
-    /// Gives up what was sent, or held, at `before` or earlier; gives the allowance that is free again.
+    /// Fails every request that was sent or queued at or before `before`. Returns the number of outstanding
+    /// add bytes that this releases.
     pub(super) fn expire(&mut self, before: Duration) -> usize {
         let mut freed = 0;
         for sent in self.sent.values_mut().filter(|sent| sent.at <= before) {
@@ -113,7 +119,8 @@ impl Outstanding {
         freed
     }
 
-    /// Gives up everything: the connection has ended. Gives the allowance that is free again.
+    /// Fails all requests after the connection has closed. Returns the number of outstanding add bytes that
+    /// this releases.
     pub(super) fn fail_all(&mut self) -> usize {
         let freed = self.expire(Duration::MAX);
         self.sent.clear();
@@ -157,10 +164,13 @@ mod tests {
         let (plain, mut plain_answer) = read(Flags::NONE);
         let (fencing, mut fencing_answer) = read(Flags::RECOVERY_READ);
         assert_eq!(outstanding.admit(plain, AT, |_| ()), Admission::Send);
-        assert_eq!(outstanding.admit(fencing, AT, |_| panic!("still held")), Admission::Held);
+        assert_eq!(
+            outstanding.admit(fencing, AT, |_| panic!("the fencing read must stay queued")),
+            Admission::Held
+        );
         let Answered { waiting, next, .. } = outstanding.answered(key).expect("known");
-        let Waiting::Read(reply) = waiting else { panic!("a read") };
-        reply.send(None).expect("waited for");
+        let Waiting::Read(reply) = waiting else { panic!("expected a read") };
+        reply.send(None).expect("the receiver is still open");
         assert_eq!(plain_answer.try_recv(), Ok(None));
         assert!(fencing_answer.try_recv().is_err());
         assert_eq!(outstanding.admit(next.expect("held"), AT, |_| ()), Admission::Send);
@@ -204,7 +214,7 @@ mod tests {
         }
         let mut released = Vec::new();
         while let Some(next) = outstanding.answered(Key::Read(LedgerId(1), None)).expect("known").next {
-            let Outgoing::Read(read) = &next else { panic!("an add for the answer to a read") };
+            let Outgoing::Read(read) = &next else { panic!("a read response released a queued add") };
             released.push(read.flags);
             assert_eq!(outstanding.admit(next, AT, |_| ()), Admission::Send);
         }

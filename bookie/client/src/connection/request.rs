@@ -1,4 +1,4 @@
-//! Requests to a bookie, each with the channel for its answer.
+//! Defines the requests to a bookie, each with the channel for its response.
 
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
@@ -7,13 +7,15 @@ use magnetar_proto_bookkeeper::Code;
 use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey, Request};
 use tokio::sync::{mpsc, oneshot};
 
-/// What a pending entry takes besides its payload: its head, and its place in queues and tables.
+/// Estimated memory of a pending entry in addition to its payload: the encoded header, and its slots in
+/// queues and maps.
 pub(crate) const ENTRY_OVERHEAD: usize = 256;
 
-/// How an add ended, on its way back to the ledger's writer.
+/// The outcome of one add on one bookie, which is sent back to the ledger's writer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AddDone {
-    /// The slot and the generation of its bookie that it was sent to.
+    /// The ensemble slot that the add was sent to. `generation` identifies which bookie was in the slot at
+    /// that time.
     pub(crate) slot: usize,
     pub(crate) generation: u64,
     pub(crate) entry: EntryId,
@@ -21,20 +23,21 @@ pub(crate) struct AddDone {
     pub(crate) outcome: AddOutcome,
 }
 
-/// An add on its way out.
+/// An outgoing request to store one entry on a bookie.
 pub(crate) struct Add {
     pub(crate) ledger: LedgerId,
     pub(crate) entry: EntryId,
-    /// Everything before the payload, encoded: shared by all bookies of the write set.
+    /// The encoded bytes that precede the payload. All bookies of the write set share them.
     pub(crate) head: Bytes,
     pub(crate) payload: Bytes,
     pub(crate) reply: AddReply,
 }
 
-/// Where an add's outcome goes. Exactly one arrives: dropping it unanswered says that the add failed.
+/// The reply channel of an add. It delivers exactly one outcome, and reports `Failed` if it is dropped
+/// without a response.
 pub(crate) struct AddReply {
     to: Option<mpsc::UnboundedSender<AddDone>>,
-    /// What is sent, but for the outcome.
+    /// The message to send. Its `outcome` is filled in when it is sent.
     done: AddDone,
 }
 
@@ -56,7 +59,7 @@ impl AddReply {
 
     fn send(&mut self, outcome: AddOutcome) {
         if let Some(to) = self.to.take() {
-            // A writer that is gone needs no answer.
+            // The send fails only if the writer has been dropped, in which case the outcome is not needed.
             let _ = to.send(AddDone { outcome, ..self.done });
         }
     }
@@ -68,13 +71,15 @@ impl Drop for AddReply {
     }
 }
 
-/// The answer to a read: a code with the body if it is [`Code::Ok`], or `None` when there was no answer.
+/// The response to a read: the status code, with the entry body if the code is [`Code::Ok`]. `None` means
+/// that the bookie did not respond.
 pub(crate) type ReadAnswer = Option<(Code, Option<Bytes>)>;
 
-/// The answer to a batch read: a code with consecutive bodies if it is [`Code::Ok`], or `None` when there was no answer.
+/// The response to a batch read: the status code, with consecutive entry bodies if the code is [`Code::Ok`].
+/// `None` means that the bookie did not respond.
 pub(crate) type BatchAnswer = Option<(Code, Vec<Bytes>)>;
 
-/// A read on its way out. Dropping it unanswered says that there was no answer.
+/// An outgoing read of one entry. If it is dropped before the response arrives, the caller receives `None`.
 pub(super) struct Read {
     pub(super) ledger: LedgerId,
     pub(super) entry: Option<EntryId>,
@@ -83,13 +88,14 @@ pub(super) struct Read {
     pub(super) reply: oneshot::Sender<ReadAnswer>,
 }
 
-/// A batch read on its way out. Dropping it unanswered says that there was no answer.
+/// An outgoing read of consecutive entries. If it is dropped before the response arrives, the caller receives
+/// `None`.
 pub(super) struct BatchRead {
     pub(super) ledger: LedgerId,
     pub(super) first: EntryId,
     pub(super) count: i32,
     pub(super) bytes: i64,
-    /// Unlike any other's on its connection.
+    /// The request id, which is unique within the connection.
     pub(super) id: i64,
     pub(super) reply: oneshot::Sender<BatchAnswer>,
 }
@@ -100,7 +106,7 @@ pub(super) enum Outgoing {
     BatchRead(BatchRead),
 }
 
-/// Matches an answer to its request. Protocol version 2 has request ids for batch reads only.
+/// The key that matches a response to its request. Protocol version 2 has request ids only for batch reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Key {
     Add(LedgerId, EntryId),
@@ -117,7 +123,8 @@ impl Outgoing {
         }
     }
 
-    /// What it counts as unanswered.
+    /// Returns the bytes that this request counts toward the connection's outstanding total. Reads count as
+    /// zero.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Outgoing::Add(add) => add.payload.len() + ENTRY_OVERHEAD,
@@ -125,7 +132,7 @@ impl Outgoing {
         }
     }
 
-    /// Appends the slices to be written. Those of an add share its head and its payload: neither is copied.
+    /// Appends the encoded request to `slices`. An add's header and payload are shared, not copied.
     pub(super) fn encode(&self, slices: &mut Vec<Bytes>) {
         let request = match self {
             Outgoing::Add(add) => {

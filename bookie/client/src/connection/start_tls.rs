@@ -1,5 +1,6 @@
-//! Upgrading a new connection to TLS, as BookKeeper does it: asked for in clear with one request of version 3, also by a
-//! client that speaks version 2 afterwards. It must never go on in clear when it was told to use TLS.
+//! Upgrades a new bookie connection to TLS as BookKeeper does: the client sends a plaintext START_TLS request
+//! in protocol version 3, even if it uses version 2 afterwards. The client must never fall back to plaintext
+//! when TLS is configured.
 
 use bytes::BytesMut;
 use magnetar_common::net::Stream;
@@ -9,13 +10,13 @@ use magnetar_proto_bookkeeper::v3::{self, OperationType, Request, StartTlsReques
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The only request of version 3 on the connection.
+/// The transaction id of the START_TLS request, which is the first request on the connection.
 const TXN_ID: u64 = 0;
-/// The answer has some dozen bytes.
+/// Maximum size of the START_TLS response, which normally has a few dozen bytes.
 const ANSWER_BYTES_MAX: usize = 4 * 1024;
 
-/// Asks for TLS and does the handshake. `address` is `host:port`: the certificate must be for that host. No timeout of its
-/// own.
+/// Sends START_TLS and performs the handshake. The bookie's certificate must be valid for the host in
+/// `address` (`host:port`). The caller must apply a timeout.
 pub(super) async fn start(mut stream: Stream, address: &str, tls: &TlsClient) -> io::Result<Stream> {
     let request = Request {
         header: v3::request_header(OperationType::StartTls, TXN_ID),
@@ -35,21 +36,23 @@ pub(super) async fn start(mut stream: Stream, address: &str, tls: &TlsClient) ->
         if stream.reader.read_buf(&mut buffer).await? == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "closed by the bookie when asked for TLS",
+                "the bookie closed the connection in response to START_TLS",
             ));
         }
     };
     if answer.status != StatusCode::Eok as i32 {
         return Err(io::Error::new(
             io::ErrorKind::ConnectionRefused,
-            "the bookie offers no TLS: give it a certificate, or use no TLS towards bookies",
+            "the bookie does not support TLS; start it with --tls-cert and --tls-key, or remove --tls-ca \
+             to connect without TLS",
         ));
     }
-    // The bookie is silent until we begin the handshake: whatever came behind its answer is not from it.
+    // A bookie sends nothing between its response and the handshake, so any extra bytes were injected by a
+    // third party.
     if !buffer.is_empty() {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "bytes in clear behind the answer to START_TLS",
+            "received unexpected plaintext after the START_TLS response",
         ));
     }
     tls.connect(stream, address).await

@@ -1,4 +1,5 @@
-//! The task of a connection: connects when there is something to send, and fails what cannot be sent.
+//! Runs a connection's background task, which connects when there are requests to send and fails the requests
+//! that cannot be sent.
 
 use super::live::Live;
 use super::request::Outgoing;
@@ -9,13 +10,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After a failed attempt requests fail at once for this long, instead of each waiting for another attempt.
-/// Doubles with each failure.
+/// Initial reconnect backoff, which doubles with each failed attempt. During the backoff, requests fail
+/// immediately instead of each waiting for a connection attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// Short enough that a bookie that is back is used again soon.
+/// Maximum reconnect backoff. It is short so that a restarted bookie is used again soon.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Ends when no handle of the connection is left. Everything queued by then has its outcome.
+/// Connects to the bookie and sends queued requests until every handle to the connection is dropped. All
+/// queued requests have an outcome when this returns.
 pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
     let context = shared.context.clone();
     let env = &context.env;
@@ -32,14 +34,15 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
                 pause = PAUSE_MIN;
                 let error = Live::new(&shared, env).serve(stream, &mut batch).await;
                 if let Err(error) = error {
-                    tracing::info!(%bookie, %error, "the connection to a bookie ended");
-                    // One that breaks as soon as it is made must not be made over and over without a pause.
+                    tracing::info!(%bookie, %error, "lost the connection to a bookie; its pending requests fail, and a later request \
+                         reconnects");
+                    // The backoff prevents a tight reconnect loop when connections break immediately.
                     retry_at = env.clock.now() + PAUSE_MIN;
                 }
             }
             Err(error) => {
                 if pause == PAUSE_MIN {
-                    tracing::warn!(%bookie, %error, "cannot connect to a bookie");
+                    tracing::warn!(%bookie, %error, "could not connect to a bookie; its requests fail until a retry succeeds");
                 }
                 retry_at = env.clock.now() + pause;
                 pause = (pause * 2).min(PAUSE_MAX);
@@ -55,6 +58,7 @@ fn fail(shared: &Shared, batch: &mut Vec<Outgoing>) {
 
 async fn connect(bookie: &BookieId, context: &Context) -> io::Result<Stream> {
     let address = context.directory.resolve(bookie);
-    let address = address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it is not registered"))?;
+    let address =
+        address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the bookie is not registered"))?;
     context.dial(&address).await
 }

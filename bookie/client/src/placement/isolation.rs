@@ -1,8 +1,8 @@
-//! Isolation groups: the bookies on which a namespace's ledgers may be, as Pulsar's bookie affinity groups
-//! define them.
+//! Implements isolation groups, which restrict a namespace's ledgers to certain bookies, like Pulsar's bookie
+//! affinity groups.
 //!
-//! The groups are stored in the ledger's record, under Pulsar's key. So an ensemble change or a
-//! re-replication respects them without knowing the namespace.
+//! The groups are stored in the ledger's metadata under Pulsar's key, so ensemble changes and re-replication
+//! respect them without knowing the namespace.
 
 use super::topology::Topology;
 use bytes::Bytes;
@@ -10,37 +10,40 @@ use magnetar_proto_bookkeeper::BookieId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The key of a ledger's custom metadata that holds its placement policy.
+/// The key in a ledger's custom metadata that holds its placement policy.
 const KEY: &str = "EnsemblePlacementPolicyConfig";
-/// The only policy of Pulsar's that this key is used with.
+/// The Java class name of Pulsar's isolation policy, the only policy that Pulsar stores in ledger metadata.
 const POLICY: &str = "org.apache.pulsar.bookie.rackawareness.IsolatedBookieEnsemblePlacementPolicy";
 const PRIMARY: &str = "isolationBookieGroups";
 const SECONDARY: &str = "secondaryIsolationBookieGroups";
-/// As a primary group it means: any bookie. Pulsar's system topics use it.
+/// The primary group name that allows any bookie. Pulsar's system topics use it.
 const ANY: &str = "*";
 
-/// Groups of bookies, named as in the metadata record `/bookies`. Without a primary group nothing is isolated.
+/// The bookie groups that a ledger may be placed on, named as in the `/bookies` metadata record. If there is
+/// no primary group, any bookie may be used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Isolation {
-    /// Where ledgers lie.
+    /// The bookie groups that ledgers are placed on by preference.
     pub primary: BTreeSet<String>,
-    /// Where they may lie as well when the primary groups have too few bookies.
+    /// The bookie groups that are used when the primary groups have too few bookies.
     pub secondary: BTreeSet<String>,
 }
 
 impl Isolation {
-    /// Of groups as Pulsar's tools name them: one name, or several with commas between them.
+    /// Parses two comma-separated lists of group names, as Pulsar's tools write them.
     pub fn named(primary: &str, secondary: &str) -> Self {
         Self { primary: split(primary), secondary: split(secondary) }
     }
 
-    /// What a ledger's custom metadata says. A policy that is not understood isolates nothing.
+    /// Reads the isolation groups from a ledger's custom metadata. A missing or malformed policy means no
+    /// isolation.
     pub fn of(custom: &BTreeMap<String, Bytes>) -> Self {
         let Some(bytes) = custom.get(KEY) else { return Self::default() };
         let policy: Value = match serde_json::from_slice(bytes) {
             Ok(policy) => policy,
             Err(error) => {
-                tracing::warn!(%error, "a ledger's placement policy cannot be understood; it isolates nothing");
+                tracing::warn!(%error, "could not parse a ledger's placement policy; placing the ledger without isolation \
+                     groups");
                 return Self::default();
             }
         };
@@ -48,7 +51,8 @@ impl Isolation {
         Self { primary: groups(PRIMARY), secondary: groups(SECONDARY) }
     }
 
-    /// The entry of a ledger's custom metadata that says this; `None` when nothing is isolated.
+    /// Encodes the groups as a key and value for a ledger's custom metadata. Returns `None` if there is no
+    /// primary group.
     pub fn to_custom(&self) -> Option<(String, Bytes)> {
         if self.primary.is_empty() {
             return None;
@@ -61,7 +65,8 @@ impl Isolation {
         Some((KEY.to_owned(), policy.to_string().into()))
     }
 
-    /// The preference for a bookie, 0 first. `None`: the ledger must not go there.
+    /// Returns the bookie's preference tier: 0 for a primary group, 1 for a secondary group and 2 for no
+    /// group. Returns `None` if the bookie belongs only to other groups and must not be used.
     pub(crate) fn tier(&self, topology: &Topology, bookie: &BookieId) -> Option<u8> {
         if self.primary.is_empty() || self.primary.contains(ANY) || topology.is_empty() {
             return Some(0);
@@ -79,7 +84,7 @@ impl Isolation {
     }
 }
 
-/// A list, or names with commas between them: Pulsar has written both.
+/// Parses group names from a JSON array or a comma-separated string. Pulsar has written both forms.
 fn names(value: &Value) -> BTreeSet<String> {
     match value {
         Value::Array(items) => items.iter().filter_map(Value::as_str).flat_map(split).collect(),

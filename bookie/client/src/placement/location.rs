@@ -1,23 +1,25 @@
-//! The location of a bookie: a rack, perhaps of a region.
+//! Defines a bookie's location: a rack, optionally within a region.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in the topology, written `/rack` or `/region/rack`. Bookies of one place are expected to fail together.
+/// A location in the cluster topology, written `/rack` or `/region/rack`. Bookies in the same location are
+/// expected to fail together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
-    /// The whole path: racks of two regions may have the same name.
+    /// The full path including the region, because racks in different regions may have the same name.
     rack: Arc<str>,
     region_len: usize,
 }
 
 impl Location {
-    /// The rack of bookies without a recorded one: the same for all of them, as in BookKeeper.
+    /// Returns `/default-rack`, which all bookies without a configured rack share, as in BookKeeper.
     pub fn unknown() -> Self {
         Self::parse("/default-rack")
     }
 
-    /// Reads `/region/rack`, `/rack` or `rack`. Deeper paths are one rack of the region that they begin with.
+    /// Parses `/region/rack`, `/rack` or `rack`. A deeper path is treated as one rack in the region named by
+    /// its first component.
     pub fn parse(text: &str) -> Self {
         let path = text.trim().trim_matches('/');
         if path.is_empty() {
@@ -26,12 +28,12 @@ impl Location {
         Self { rack: format!("/{path}").into(), region_len: path.find('/').map_or(0, |at| at + 1) }
     }
 
-    /// The rack, with its region.
+    /// Returns the full rack path, including the region.
     pub fn rack(&self) -> &str {
         &self.rack
     }
 
-    /// The region, empty where none is named.
+    /// Returns the region, or an empty string if the location has none.
     pub fn region(&self) -> &str {
         &self.rack[..self.region_len]
     }

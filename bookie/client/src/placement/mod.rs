@@ -1,8 +1,8 @@
-//! Chooses the bookies for a new ledger, a failed slot or a lost copy.
+//! Chooses bookies for a new ledger, for an ensemble change and for re-replication.
 //!
-//! The choice itself is a pure function, [`place`]. This module gathers its input: the registered bookies,
-//! their racks and isolation groups, recent failures, and free space. It must never know why a bookie is
-//! wanted.
+//! The pure function [`place`] makes the choice. This module gathers its input: the registered bookies, their
+//! racks and isolation groups, recent failures and free space. The module must never depend on why a bookie
+//! is needed.
 
 mod isolation;
 mod location;
@@ -28,16 +28,18 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use std::collections::BTreeMap;
 
-/// How copies are placed.
+/// The policy for placing replicas on bookies.
 #[derive(Clone, Debug)]
 pub struct PlacementPolicy {
-    /// Racks that the copies of an entry lie in, where there are so many. Default 2, BookKeeper's
-    /// `minNumRacksPerWriteQuorum`. More survive the loss of more racks, and fill small racks sooner.
+    /// Minimum number of racks that the replicas of each entry should span, like BookKeeper's
+    /// `minNumRacksPerWriteQuorum`. Default 2. A higher value tolerates more rack failures, but fills small
+    /// racks sooner.
     pub min_racks_per_write_quorum: usize,
-    /// Whether no ledger is better than one in fewer racks. Default false: racks are spread over as far as they go.
+    /// Whether placement fails when it cannot span the minimum number of racks. Default false: replicas then
+    /// span as many racks as possible.
     pub enforce_min_racks: bool,
-    /// Whether bookies with more free space are chosen more often. Default true; costs each writable bookie a question a
-    /// minute while ledgers are being created.
+    /// Whether bookies with more free space are chosen more often. Default true, which sends each writable
+    /// bookie one request per minute while ledgers are being created.
     pub weigh_free_space: bool,
 }
 
@@ -56,7 +58,7 @@ impl PlacementPolicy {
     }
 }
 
-/// The properties of a ledger that decide where its copies may be. They never change.
+/// A ledger's placement constraints: its write quorum and its isolation groups. They never change.
 #[derive(Clone, Debug)]
 pub(crate) struct Needs {
     write_quorum: usize,
@@ -78,7 +80,7 @@ impl Needs {
     }
 }
 
-/// An ensemble of `size` writable bookies for a new ledger, none of them `unfit`.
+/// Chooses `size` writable bookies for a new ledger, excluding those in `unfit`.
 pub(crate) fn ensemble(
     client: &Client,
     needs: &Needs,
@@ -90,8 +92,8 @@ pub(crate) fn ensemble(
     Ok(chosen.into_iter().map(|(_, bookie)| bookie).collect())
 }
 
-/// The ensemble with other bookies, none of them `unfit`, in as many of the `failed` slots as there are candidates, and which
-/// slots these are.
+/// Replaces the bookies in as many of the `failed` slots as possible, excluding those in `unfit`. Returns the
+/// new ensemble and the slots that changed.
 pub(crate) fn replace(
     client: &Client,
     needs: &Needs,
@@ -108,20 +110,21 @@ pub(crate) fn replace(
         match choose(client, needs, &slots, &excluded, trust) {
             Ok(chosen) => {
                 for (slot, bookie) in chosen {
-                    tracing::warn!(slot, failed = %before[slot], replacement = %bookie, "replacing a bookie of a ledger");
+                    tracing::warn!(slot, failed = %before[slot], replacement = %bookie, "chose a replacement for a failed or slow bookie in a ledger's ensemble");
                     ensemble[slot] = bookie;
                     changed.insert(slot);
                 }
                 break;
             }
-            // Better one of two than none.
+            // Replacing only some of the failed bookies is better than replacing none, so the loop retries
+            // with one slot fewer.
             Err(_) => drop(wanted.pop()),
         }
     }
     (ensemble, changed)
 }
 
-/// A bookie to hold, from now on, what the one in `slot` of an ensemble should hold. None of the ensemble, nor of `unfit`.
+/// Chooses a bookie to take over the replicas of `slot`. The result is in neither `ensemble` nor `unfit`.
 pub(crate) fn replacement(
     client: &Client,
     needs: &Needs,
@@ -144,7 +147,8 @@ fn slots_of(client: &Client, ensemble: &[BookieId], is_wanted: impl Fn(usize) ->
     ensemble.iter().enumerate().map(slot).collect()
 }
 
-/// The rack that an operator has recorded, else the one that the bookie claims.
+/// Returns the bookie's rack. A rack that an operator configured takes precedence over the one in the
+/// bookie's registration.
 fn location(client: &Client, bookie: &BookieId, info: Option<&ServiceInfo>) -> Location {
     if let Some(location) = client.topology().now().location(bookie) {
         return location;
@@ -175,7 +179,7 @@ fn choose(
         })
     };
     let candidates: Vec<Candidate> = fit.filter_map(candidate).collect();
-    // Where there is no choice, weights do not matter.
+    // Free space matters only if there are more candidates than slots.
     if policy.weigh_free_space && candidates.len() > slots.len() {
         client.space().refresh(client.pool().context());
     }

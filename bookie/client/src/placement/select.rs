@@ -1,84 +1,90 @@
-//! Chooses bookies for the slots of an ensemble. A pure function: candidates, rules and a seed in, bookies
-//! out.
+//! Chooses bookies for the slots of an ensemble, as a pure function of the candidates, the rules and a random
+//! seed.
 //!
-//! In order of importance: isolation groups, no recent failures, racks, regions, free space. Never puts a
-//! bookie into two slots, nor a write set into fewer racks than enforced.
+//! The criteria, in order of priority, are isolation groups, absence of recent failures, racks, regions and
+//! free space. A bookie never fills two slots, and a write set never spans fewer racks than an enforced rule
+//! requires.
 
 use super::location::Location;
 use super::weights::{Chance, capped};
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which candidates will do.
+/// Whether placement may use bookies that have failed recently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
-    /// Only bookies that have not failed lately: for what can wait.
+    /// Use only bookies without recent failures. This suits a replacement that can wait.
     Only,
-    /// Those first, then the others: for what cannot.
+    /// Prefer bookies without recent failures, but use the others if necessary. This suits a placement that
+    /// cannot wait.
     First,
 }
 
-/// A bookie that could take a slot.
+/// A bookie that may be chosen for a slot of an ensemble.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Its name; each candidate another one.
+    /// The bookie's id, which must be unique among the candidates.
     pub id: BookieId,
-    /// Where it stands.
+    /// The bookie's rack and region.
     pub location: Location,
-    /// How readily it is used: all of a lower tier are tried alone before one of a higher tier is.
+    /// The preference tier, lowest first. A higher tier is used only if the lower tiers cannot form an
+    /// ensemble.
     pub tier: u8,
-    /// It has not failed lately.
+    /// Whether the bookie has had no recent failures and is not quarantined.
     pub trusted: bool,
-    /// Chances are proportional to it: free bytes. `None`: not known, taken for the median.
+    /// The bookie's free bytes, to which its chance of being chosen is proportional. If `None`, the median
+    /// weight is used.
     pub weight: Option<u64>,
 }
 
-/// A slot of the ensemble.
+/// The state of one ensemble slot before placement.
 #[derive(Clone, Debug)]
 pub enum Slot {
-    /// Its bookie stays; it is none of the candidates.
+    /// The slot keeps its current bookie, which is at this location and must not be among the candidates.
     Kept(Location),
-    /// It needs a bookie.
+    /// The slot needs a bookie.
     Wanted,
 }
 
-/// How copies must be spread.
+/// The rule for spreading replicas across racks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RackRule {
-    /// Racks that the bookies of every write set stand in, at least; a write quorum below it needs as many as it has.
+    /// Minimum number of racks that each write set must span. The value is capped at the write quorum.
     pub min_racks_per_write_quorum: usize,
-    /// Whether it is better to have no ensemble than one with fewer.
+    /// Whether placement fails instead of returning an ensemble that spans fewer racks.
     pub enforce: bool,
 }
 
-/// There is no such ensemble.
+/// The error when no ensemble satisfies the placement rules.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// Too few candidates.
-    #[error("{needed} more bookies are needed and {found} may be chosen; start more bookies")]
+    /// There are fewer eligible bookies than slots to fill.
+    #[error("not enough eligible bookies ({needed} needed, {found} available); start more bookies")]
     TooFewBookies {
-        /// Slots to fill.
+        /// Number of slots to fill.
         needed: usize,
-        /// Candidates that may be used.
+        /// Number of eligible bookies.
         found: usize,
     },
-    /// Enough candidates, in too few racks.
+    /// There are enough eligible bookies, but they are in too few racks.
     #[error(
-        "every write quorum must span {needed} racks and the bookies that may be chosen stand in {found}; start bookies \
-         in other racks, or do not enforce it"
+        "every write quorum must span {needed} racks, but the eligible bookies span {found}; start bookies \
+         in other racks or disable enforce_min_racks"
     )]
     TooFewRacks {
-        /// Racks a write set must span.
+        /// Number of racks that each write set must span.
         needed: usize,
-        /// Racks of the candidates.
+        /// Number of distinct racks among the eligible bookies.
         found: usize,
     },
 }
 
-/// Steps of one search: far more than any ensemble needs that can be had, and done in a few milliseconds.
+/// Maximum number of steps in one backtracking search. This is far more than any feasible ensemble needs, and
+/// takes a few milliseconds.
 const STEPS_MAX: usize = 20_000;
 
-/// A bookie for every wanted slot. Deterministic in its arguments.
+/// Chooses a bookie for every slot that needs one, and returns (slot, bookie) pairs. The same arguments
+/// always produce the same result.
 pub fn place(
     slots: &[Slot],
     write_quorum: usize,
@@ -120,15 +126,16 @@ pub fn place(
     Err(PlacementError::TooFewRacks { needed: most, found: racks.len() })
 }
 
-/// Fills the wanted slots one after the other, and backtracks.
+/// A backtracking search that fills the empty slots of an ensemble one at a time.
 struct Search<'a> {
-    /// What stands in each slot, as far as it is known.
+    /// The location of the bookie in each slot, or `None` if the slot is not filled yet.
     places: Vec<Option<&'a Location>>,
     wanted: Vec<usize>,
     write_quorum: usize,
-    /// Racks that every write set with a wanted slot must span.
+    /// Minimum number of racks for every write set that contains a slot being filled.
     racks: usize,
-    /// By rack: the candidates with their numbers in a weighted draw, taken from the end.
+    /// The unused candidates of each rack, with their rank in a weighted random draw. The best candidate is
+    /// last.
     left: BTreeMap<&'a str, Vec<(usize, &'a Candidate)>>,
     steps: usize,
 }
@@ -181,10 +188,10 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// The racks with candidates left, the best first: from the regions that are rarest among the slots that
-    /// share a write set with this one; then, while there are too few racks among those, the rarest racks;
-    /// then in the order of the draw. Does not spread over more racks than the rule asks for, or a small rack
-    /// would get a copy of everything.
+    /// Returns the racks that still have candidates, best first. Racks are ordered by how rare their region
+    /// is among the slots that share a write set with `slot`; then, while those slots span too few racks, by
+    /// how rare the rack is; then by the weighted draw. The search does not prefer more racks than the rule
+    /// requires, because a small rack would then get a replica of every entry.
     fn preferred(&self, slot: usize) -> Vec<&'a str> {
         let near: Vec<&Location> =
             self.neighbours(slot).filter_map(|neighbour| self.places[neighbour]).collect();
@@ -207,7 +214,7 @@ impl<'a> Search<'a> {
         racks.into_iter().map(|(.., rack)| rack).collect()
     }
 
-    /// The other slots that keep an entry together with this one.
+    /// Returns the other slots that share a write set with `slot`.
     fn neighbours(&self, slot: usize) -> impl Iterator<Item = usize> {
         let (size, reach) = (self.places.len(), self.write_quorum);
         (0..size).filter(move |other| {
@@ -216,7 +223,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Whether every write set with this slot spans enough racks, or can when its empty slots are filled.
+    /// Returns whether every write set that contains `slot` spans enough racks, or still can once its empty
+    /// slots are filled.
     fn may_still_hold(&self, slot: usize) -> bool {
         let size = self.places.len();
         (0..self.write_quorum).all(|back| {

@@ -1,5 +1,5 @@
-//! The free space of each bookie. Choices are random in proportion to it, so old figures will do: bookies are
-//! asked in the background, and only while ledgers are created.
+//! Caches each bookie's free space for weighted placement. Stale values are acceptable, so the bookies are
+//! queried in the background and only while ledgers are being created.
 
 use crate::connection::Context;
 use crate::info;
@@ -9,10 +9,10 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two rounds of asking.
+/// Minimum interval between refreshes of the bookies' free space.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Shared by all who choose. Clones share it.
+/// A cache of each bookie's free space. Clones share the cache.
 #[derive(Clone, Default)]
 pub(crate) struct Space {
     state: Arc<Mutex<State>>,
@@ -20,7 +20,7 @@ pub(crate) struct Space {
 
 #[derive(Default)]
 struct State {
-    /// Of the bookies that answered in the last round.
+    /// The free bytes of each bookie that responded in the last refresh.
     free_bytes: HashMap<BookieId, u64>,
     next_round: Duration,
 }
@@ -30,12 +30,12 @@ impl Space {
         self.state.lock()
     }
 
-    /// What it said last; `None` when it has not.
+    /// Returns the bookie's free bytes from the last refresh, or `None` if it did not report them.
     pub(crate) fn free_bytes(&self, bookie: &BookieId) -> Option<u64> {
         self.state().free_bytes.get(bookie).copied()
     }
 
-    /// Asks every writable bookie in the background, unless that was done a short while ago.
+    /// Queries the free space of every writable bookie in the background, unless a refresh started recently.
     pub(crate) fn refresh(&self, context: &Context) {
         {
             let (mut state, now) = (self.state(), context.env.clock.now());
@@ -48,7 +48,7 @@ impl Space {
         tokio::spawn(async move {
             let bookies = context.directory.now();
             let mut found = HashMap::new();
-            // One after the other: there is no hurry.
+            // The bookies are queried sequentially, because no caller waits for the result.
             for (bookie, service) in bookies.writable() {
                 if let Ok(info::DiskSpace { free_bytes: free, .. }) =
                     info::disk_space(&context, &service.address()).await

@@ -1,4 +1,4 @@
-//! The choice of bookies against everything that must hold of it.
+//! Tests that bookie selection satisfies every placement rule.
 
 use super::*;
 use proptest::prelude::*;
@@ -9,7 +9,7 @@ fn candidate(number: usize, rack: &str) -> Candidate {
     Candidate { id, location: Location::parse(rack), tier: 0, trusted: true, weight: None }
 }
 
-/// A bookie a rack named, `b0` first.
+/// Returns one candidate for each rack name in the space-separated list, with ids starting at `b0`.
 fn candidates(racks: &str) -> Vec<Candidate> {
     racks.split(' ').enumerate().map(|(number, rack)| candidate(number, rack)).collect()
 }
@@ -127,11 +127,11 @@ fn emptier_bookies_get_more() {
     for seed in 0..3000 {
         chosen[new_ensemble(1, 1, &candidates, rule(1, false), seed).expect("one")[0]] += 1;
     }
-    // Three parts of eight.
+    // Bookie 0 has 3/8 of the total weight.
     assert!((1000..1250).contains(&chosen[0]), "{chosen:?}");
 }
 
-/// Whether any assignment of the racks satisfies the rule, tried one by one.
+/// Returns whether any assignment of racks to slots satisfies the rule, by exhaustive search.
 fn exists(
     counts: &mut [usize],
     chosen: &mut Vec<usize>,
@@ -186,7 +186,8 @@ proptest! {
             }
             Err(error) => prop_assert!(!possible, "{}", error),
         }
-        // Where it is not enforced, only the number of bookies counts; and the same seed gives the same answer.
+        // If the rack rule is not enforced, placement succeeds whenever there are enough bookies. The same
+        // seed must produce the same ensemble.
         let spread = new_ensemble(size, write_quorum, &all, rule(min_racks, false), seed);
         prop_assert_eq!(spread.is_ok(), racks.len() >= size);
         prop_assert_eq!(spread, new_ensemble(size, write_quorum, &all, rule(min_racks, false), seed));

@@ -1,5 +1,5 @@
-//! Racks and isolation groups of bookies, as operators record them under `/bookies` (`pulsar-admin bookies
-//! set-bookie-rack`).
+//! Reads and watches the bookies' racks and isolation groups, which operators store under `/bookies` with
+//! `pulsar-admin bookies set-bookie-rack`.
 
 use super::location::Location;
 use magnetar_common::layout;
@@ -11,27 +11,30 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a failed read waits for the store to come back.
+/// Delay before a failed read of the rack configuration is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Racks by group and bookie.
+/// The configured rack of each bookie, keyed by isolation group and bookie id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topology {
     groups: BTreeMap<String, BTreeMap<String, Option<Location>>>,
 }
 
-/// The record is not what Pulsar writes.
+/// The error when the `/bookies` record is not in Pulsar's JSON format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{record} is no map of groups to bookies: {0}", record = layout::BOOKIE_RACKS)]
+#[error("{record} is not a JSON map from groups to bookies: {0}", record = layout::BOOKIE_RACKS)]
 pub(crate) struct MalformedTopology(String);
 
 impl Topology {
-    /// Reads `{"<group>":{"<bookie id>":{"rack":"/r1","hostname":"h"}}}`.
+    /// Parses a record of the form `{"<group>":{"<bookie id>":{"rack":"/r1","hostname":"h"}}}`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MalformedTopology> {
         let record: Value =
             serde_json::from_slice(bytes).map_err(|error| MalformedTopology(error.to_string()))?;
         let object = |value: &Value| {
-            value.as_object().cloned().ok_or_else(|| MalformedTopology(format!("{value} is no object")))
+            value
+                .as_object()
+                .cloned()
+                .ok_or_else(|| MalformedTopology(format!("{value} is not a JSON object")))
         };
         let mut groups = BTreeMap::new();
         for (group, members) in object(&record)? {
@@ -46,7 +49,7 @@ impl Topology {
         self.groups.values().all(BTreeMap::is_empty)
     }
 
-    /// The rack of a bookie, if one is named.
+    /// Returns the bookie's configured rack, if it has one.
     pub(crate) fn location(&self, bookie: &BookieId) -> Option<Location> {
         self.groups.values().find_map(|members| members.get(bookie.as_str()).cloned().flatten())
     }
@@ -55,20 +58,22 @@ impl Topology {
         self.groups.get(group).is_some_and(|members| members.contains_key(bookie.as_str()))
     }
 
-    /// Whether it is in any group.
+    /// Returns whether the bookie belongs to any isolation group.
     pub(crate) fn is_grouped(&self, bookie: &BookieId) -> bool {
         self.groups.values().any(|members| members.contains_key(bookie.as_str()))
     }
 }
 
-/// Follows the record. Clones share one background task, which ends with the last clone.
+/// A view of the rack configuration that is kept up to date. Clones share one background task, which exits
+/// when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct TopologyWatch {
     topology: watch::Receiver<Arc<Topology>>,
 }
 
 impl TopologyWatch {
-    /// Reads the record and keeps following it. Must be called within a tokio runtime with its timer on.
+    /// Reads the rack configuration and starts watching it for changes. Must be called within a tokio runtime
+    /// that has timers enabled.
     pub(crate) async fn follow(store: SharedMetadata) -> Result<Self, MetadataError> {
         let watch = store.watch(layout::BOOKIE_RACKS);
         let (sender, topology) = watch::channel(Arc::new(read(&store).await?.unwrap_or_default()));
@@ -94,18 +99,21 @@ async fn keep_following(store: SharedMetadata, mut watch: Watch, sender: watch::
         match found {
             Ok(Some(topology)) => drop(sender.send_replace(Arc::new(topology))),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "cannot read the racks of bookies; keeping the last ones"),
+            Err(error) => {
+                tracing::warn!(%error, "could not read the bookies' rack configuration; keeping the previous one and retrying")
+            }
         }
     }
 }
 
-/// `None`: the record is malformed; the last good one stays in use.
+/// Reads the rack configuration. Returns `None` if the record is malformed, in which case the caller keeps
+/// the last valid configuration.
 async fn read(store: &SharedMetadata) -> Result<Option<Topology>, MetadataError> {
     let Some(value) = store.get(layout::BOOKIE_RACKS).await? else { return Ok(Some(Topology::default())) };
     match Topology::decode(&value.bytes) {
         Ok(topology) => Ok(Some(topology)),
         Err(error) => {
-            tracing::warn!(%error, "the racks of bookies cannot be understood");
+            tracing::warn!(%error, "the bookies' rack configuration is malformed; ignoring it until it is corrected");
             Ok(None)
         }
     }

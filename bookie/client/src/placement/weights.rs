@@ -1,9 +1,11 @@
-//! Weighted random choice, in proportion to free space.
+//! Chooses bookies at random, in proportion to their free space.
 
-/// An emptier bookie is chosen at most so many times as often as the median one: a new one must not take every write.
+/// Maximum weight of a bookie as a multiple of the median weight. The cap keeps a new, empty bookie from
+/// receiving every write.
 const WEIGHT_MULTIPLE_MAX: f64 = 3.0;
 
-/// Weights for drawing: unknown ones and those far above are brought to the others' measure; none is 0.
+/// Converts free space into weights for a random draw. An unknown value becomes the median, outliers are
+/// clamped relative to the median, and no weight is zero.
 pub(super) fn capped(weights: impl Iterator<Item = Option<u64>>) -> Vec<f64> {
     let weights: Vec<_> = weights.collect();
     let mut known: Vec<u64> = weights.iter().flatten().copied().collect();
@@ -16,7 +18,7 @@ pub(super) fn capped(weights: impl Iterator<Item = Option<u64>>) -> Vec<f64> {
         .collect()
 }
 
-/// Random numbers from a seed (SplitMix64).
+/// A seeded pseudo-random number generator (SplitMix64).
 pub(super) struct Chance(u64);
 
 impl Chance {
@@ -24,8 +26,8 @@ impl Chance {
         Self(seed)
     }
 
-    /// A sort key. Candidates sorted by it, smallest first, are a weighted draw without replacement
-    /// (Efraimidis and Spirakis).
+    /// Returns a random sort key for the given weight. Sorting candidates by ascending key produces a
+    /// weighted sample without replacement (Efraimidis and Spirakis).
     pub(super) fn draw(&mut self, weight: f64) -> f64 {
         let unit = ((self.next() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
         -unit.ln() / weight

@@ -1,38 +1,39 @@
-//! The two questions of a recovery: is the old writer fenced, and does an entry exist?
+//! Decides during recovery whether the old writer is fenced and whether an entry exists.
 //!
-//! Every read fences, not only the first one. Otherwise a bookie missed by the first round could complete an
-//! entry of the old writer after its absence was counted. "Unknown" (no answer, unreadable, damaged) never
-//! counts as "absent".
+//! Every recovery read fences, not only the first. Otherwise a bookie that the first round missed could
+//! accept an entry from the old writer after reporting that entry as absent. An unknown result (no response,
+//! a read error or a corrupt entry) never counts as absent.
 
 use super::quorum::{Quorum, Slots};
 use bytes::Bytes;
 use magnetar_proto_base::ids::EntryId;
 
-/// What a bookie said to a fencing read.
+/// A bookie's response to a fencing read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// An entry whose digest is right.
+    /// The bookie returned an entry with a valid digest.
     Entry(FoundEntry),
-    /// The bookie proves that it has no such entry, or no such ledger.
+    /// The bookie confirmed that it does not have the entry or the ledger.
     Absent,
-    /// Anything else.
+    /// The bookie did not respond, failed or returned a corrupt entry, so it may or may not have the entry.
     Unknown,
 }
 
-/// An entry as a bookie gave it.
+/// An entry that a bookie returned during recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FoundEntry {
-    /// Its id.
+    /// The id of the entry.
     pub id: EntryId,
-    /// The writer's last add confirmed when it was sent.
+    /// The writer's last add confirmed at the time it sent this entry.
     pub last_add_confirmed: Option<EntryId>,
-    /// Payload bytes of the ledger up to and including it.
+    /// Total payload bytes of the ledger up to and including this entry.
     pub length: u64,
-    /// What it carries.
+    /// The payload of the entry.
     pub payload: Bytes,
 }
 
-/// The first phase: fence every bookie of the last segment and learn the highest last add confirmed.
+/// The first phase of recovery, which fences the bookies of the last segment and finds the highest last add
+/// confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FenceMachine {
     quorum: Quorum,
@@ -41,24 +42,26 @@ pub struct FenceMachine {
     start: Option<EntryId>,
 }
 
-/// Where a phase stands.
+/// The progress of a recovery phase.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Progress<T> {
-    /// Not enough answers.
+    /// More responses are needed.
     Waiting,
-    /// The result.
+    /// The phase has finished with this result.
     Done(T),
-    /// Every bookie has answered, and it is not enough: try again later.
+    /// Every bookie has responded or failed, and the responses are inconclusive. Recovery must be retried
+    /// later.
     Stuck,
 }
 
 impl FenceMachine {
-    /// `last_segment_start` is the first entry of the last segment: entries before it were confirmed when it was made.
+    /// Creates the fencing phase. `last_segment_start` is the first entry of the last segment; all earlier
+    /// entries were confirmed when that segment was created.
     pub fn new(quorum: Quorum, last_segment_start: EntryId) -> Self {
         Self { quorum, answered: Slots::NONE, valid: Slots::NONE, start: last_segment_start.prev() }
     }
 
-    /// A bookie answered the fencing read of its newest entry.
+    /// Records a bookie's response to the fencing read of its newest entry.
     pub fn on_answer(&mut self, slot: usize, answer: Answer) {
         self.answered.insert(slot);
         match answer {
@@ -71,7 +74,8 @@ impl FenceMachine {
         }
     }
 
-    /// The last entry known to be confirmed, once no write set has Qa unfenced bookies left.
+    /// Returns the highest entry known to be confirmed, as soon as no write set has an ack quorum of unfenced
+    /// bookies.
     pub fn progress(&self) -> Progress<Option<EntryId>> {
         if self.quorum.is_covered(self.valid) {
             Progress::Done(self.start)
@@ -83,7 +87,7 @@ impl FenceMachine {
     }
 }
 
-/// The second phase, for one entry: does it exist?
+/// The second phase of recovery, which determines whether one entry exists.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ProbeMachine {
     quorum: Quorum,
@@ -93,27 +97,31 @@ pub struct ProbeMachine {
     found: Option<FoundEntry>,
 }
 
-/// What is known of an entry.
+/// The result of probing for an entry during recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Probe {
-    /// It exists, with this content: it must become durable on Qa bookies again.
+    /// The entry exists with this content, and must be rewritten to an ack quorum.
     Exists(FoundEntry),
-    /// No Qa bookies can ever have held it: the ledger ends before it.
+    /// The entry cannot have reached an ack quorum, so the ledger ends before it.
     Absent,
 }
 
 impl ProbeMachine {
-    /// For an entry after the last confirmed one.
+    /// Creates a probe for an entry after the last add confirmed.
     pub fn new(quorum: Quorum, entry: EntryId) -> Self {
         Self { quorum, entry, answered: 0, absent: 0, found: None }
     }
 
-    /// A bookie of the write set answered. Each must be reported once.
+    /// Records the response of one bookie in the entry's write set. The caller must report each bookie only
+    /// once.
     pub fn on_answer(&mut self, answer: Answer) {
         self.answered += 1;
         match answer {
             Answer::Entry(entry) => {
-                assert_eq!(entry.id, self.entry, "the shell checks which entry a body is of");
+                assert_eq!(
+                    entry.id, self.entry,
+                    "the caller must verify that a response contains the probed entry"
+                );
                 self.found = Some(entry);
             }
             Answer::Absent => self.absent += 1,
@@ -121,7 +129,8 @@ impl ProbeMachine {
         }
     }
 
-    /// A found copy decides at once: whether it was acknowledged does not matter, making it durable is always right.
+    /// Returns the probe's result so far. One valid replica is enough to recover the entry, because making an
+    /// entry durable is safe whether or not it was acknowledged.
     pub fn progress(&self) -> Progress<Probe> {
         if let Some(found) = &self.found {
             Progress::Done(Probe::Exists(found.clone()))
@@ -172,7 +181,8 @@ mod tests {
 
     #[test]
     fn an_empty_last_segment_does_not_restart_recovery_below_it() {
-        // BookKeeper #2615: with the last add confirmed unknown, recovery went back to entry 0.
+        // Regression test for BookKeeper #2615: when the last add confirmed was unknown, recovery restarted
+        // at entry 0.
         let mut fence = FenceMachine::new(quorum(), EntryId(10));
         fence.on_answer(0, Answer::Absent);
         fence.on_answer(1, Answer::Absent);
@@ -192,7 +202,8 @@ mod tests {
 
     #[test]
     fn unreadable_copies_are_unknown_and_stop_recovery_rather_than_cut_the_ledger() {
-        // BookKeeper #2908: a corrupt log reported as "no entry" truncated the ledger.
+        // Regression test for BookKeeper #2908: a corrupt entry log that was reported as "no entry" truncated
+        // the ledger.
         let mut probe = ProbeMachine::new(quorum(), EntryId(3));
         probe.on_answer(Answer::Absent);
         probe.on_answer(Answer::Unknown);

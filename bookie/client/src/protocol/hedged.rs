@@ -1,36 +1,39 @@
-//! Chooses replicas for a read: which is asked first, when a second one is asked too, and when to give up.
+//! Chooses the replicas for a read: which one to try first, when to send a hedged read to a second one, and
+//! when to fail.
 //!
-//! A second replica is asked once the first takes longer than nearly all reads do, and only for a small share
-//! of the reads: if all bookies are slow, asking twice would double the load.
+//! A read is hedged once it takes longer than the 95th percentile of recent reads. Only a small share of
+//! reads may be hedged, because hedging would double the load when all bookies are slow.
 
 use super::quorum::Quorum;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use std::time::Duration;
 
-/// Reads whose latency is remembered: when so many have come, all counts are halved.
+/// Number of samples at which all counts in the latency histogram are halved, so that old samples fade.
 const MEMORY: u32 = 2_048;
-/// Buckets of latencies, four an octave from 32 microseconds: the last one begins at about 34 s.
+/// Number of buckets in the latency histogram. There are four per doubling, from 32 microseconds up to about
+/// 34 s.
 const BUCKETS: usize = 80;
 const FIRST_BUCKET_US: f64 = 32.0;
-/// Before so many reads nothing is known of what is usual.
+/// Minimum number of samples before the latency histogram is used.
 const READS_MIN: u32 = 64;
-/// What a read adds to the allowance for second reads, in parts of one: at most one read in twenty is asked twice.
+/// Number of reads that earn the budget for one hedged read, so at most one read in twenty is hedged.
 const SHARE: u32 = 20;
-/// Second reads that may follow each other at once.
+/// Maximum number of hedged reads that the budget can accumulate.
 const BURST: u32 = 10;
-/// Never sooner: the scheduler's hiccups are no slow bookie.
+/// Minimum delay before a hedged read, so that scheduler jitter is not mistaken for a slow bookie.
 const WAIT_MIN: Duration = Duration::from_millis(2);
-/// Never later, as long as nothing is known too.
+/// Maximum delay before a hedged read. It is also the delay while there are too few latency samples.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The share of reads that must be quicker than the wait, in percent.
+/// The percentile of read latency after which a read is hedged.
 const PERCENTILE: u64 = 95;
 
-/// When a second replica is worth asking: learns from all reads of a client.
+/// The read latency statistics and the budget that decide when a read is hedged. All reads of a client
+/// contribute to them.
 #[derive(Debug)]
 pub struct Speculation {
     buckets: [u32; BUCKETS],
     reads: u32,
-    /// In units of 1 / [`SHARE`] of a read.
+    /// The remaining budget for hedged reads. Each read adds 1, and a hedged read costs [`SHARE`].
     allowance: u32,
 }
 
@@ -41,12 +44,12 @@ impl Default for Speculation {
 }
 
 impl Speculation {
-    /// A read begins.
+    /// Records the start of a read, which adds to the budget for hedged reads.
     pub fn on_read(&mut self) {
         self.allowance = (self.allowance + 1).min(BURST * SHARE);
     }
 
-    /// A replica answered after so long.
+    /// Records the latency of a replica's response.
     pub fn on_answer(&mut self, latency: Duration) {
         self.buckets[bucket(latency)] += 1;
         self.reads += 1;
@@ -56,7 +59,7 @@ impl Speculation {
         }
     }
 
-    /// After so long without an answer, a second replica may be asked.
+    /// Returns how long a read waits for the first replica before it may be hedged to a second one.
     pub fn wait(&self) -> Duration {
         if self.reads < READS_MIN {
             return WAIT_MAX;
@@ -71,7 +74,7 @@ impl Speculation {
         upper_bound(slow).clamp(WAIT_MIN, WAIT_MAX)
     }
 
-    /// Leave for one more second read, if there is.
+    /// Spends the budget for one hedged read. Returns false if the budget is insufficient.
     fn take(&mut self) -> bool {
         let enough = self.allowance >= SHARE;
         if enough {
@@ -90,8 +93,9 @@ fn upper_bound(bucket: usize) -> Duration {
     Duration::from_secs_f64(FIRST_BUCKET_US * ((bucket + 1) as f64 / 4.0).exp2() / 1e6)
 }
 
-/// The slots that keep an entry in the order of asking, as far as nothing is known of their bookies: the readers of one
-/// ledger begin at one bookie and profit from its read-ahead, those of other ledgers at other ones.
+/// Returns the slots of the entry's write set in the default read order, which ignores bookie health. Without
+/// striping, all reads of a ledger start at the same bookie and benefit from its read-ahead. Different
+/// ledgers start at different bookies.
 pub fn slots_in_order(quorum: Quorum, entry: EntryId, ledger: LedgerId) -> Vec<usize> {
     let mut slots: Vec<usize> = quorum.write_set(entry).collect();
     if quorum.ensemble() == quorum.write() {
@@ -102,58 +106,60 @@ pub fn slots_in_order(quorum: Quorum, entry: EntryId, ledger: LedgerId) -> Vec<u
     slots
 }
 
-/// What a replica said to a read that did not give the entry.
+/// The reason why a replica did not return the requested entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// It proves that it has no such entry.
+    /// The bookie confirmed that it does not have the entry.
     Absent,
-    /// Anything else: no answer, an error, a wrong digest.
+    /// The bookie did not respond, returned an error or returned a corrupt entry.
     Unreadable,
 }
 
-/// What to do next.
+/// The next step of a hedged read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Ask this slot. Poll again.
+    /// Send the read to the bookie in this slot, and poll again.
     Ask(usize),
-    /// Wait for an answer, and poll again at this time if there is one.
+    /// Wait for a response. If a time is given, poll again at that time even without a response.
     Wait(Option<Duration>),
-    /// Every replica proves absence.
+    /// Every replica confirmed that it does not have the entry.
     NoSuchEntry,
-    /// No replica gave it, and at least one might have it.
+    /// No replica returned the entry, but at least one might have it.
     Unreadable,
 }
 
-/// One read: its replicas in the order of asking.
+/// The state of one read, which tries the replicas in order and hedges when the first is slow.
 #[derive(Debug)]
 pub struct HedgedRead {
-    /// Not asked yet; the next one last.
+    /// The slots that have not been tried yet, in reverse order.
     left: Vec<usize>,
-    /// Asked, without an answer.
+    /// Number of requests that are waiting for a response.
     waiting: usize,
     second_at: Option<Duration>,
     unreadable: bool,
 }
 
 impl HedgedRead {
-    /// Asks these slots in this order. It begins now.
+    /// Starts a read at `now` that tries `slots` in the given order.
     pub fn new(mut slots: Vec<usize>, now: Duration, speculation: &mut Speculation) -> Self {
         slots.reverse();
         speculation.on_read();
         Self { left: slots, waiting: 0, second_at: Some(now + speculation.wait()), unreadable: false }
     }
 
-    /// A slot that was asked did not give the entry.
+    /// Records that a replica did not return the entry.
     pub fn on_miss(&mut self, miss: Miss) {
         self.waiting = self.waiting.saturating_sub(1);
         self.unreadable |= miss == Miss::Unreadable;
     }
 
-    /// The next thing to do. To be polled at the start, after each miss, and at the time that [`Step::Wait`] names.
+    /// Returns the next step of the read. Call this at the start, after each miss, and at the time given by
+    /// [`Step::Wait`].
     pub fn poll(&mut self, now: Duration, speculation: &mut Speculation) -> Step {
         let second = self.waiting == 1 && self.second_at.is_some_and(|at| now >= at);
         if second {
-            // One try: a refusal stands, or the same slow read would ask at every moment.
+            // A read gets one chance to hedge. Otherwise a slow read without budget would be polled
+            // continuously.
             self.second_at = None;
         }
         let ask = self.waiting == 0 || (second && !self.left.is_empty() && speculation.take());
@@ -176,7 +182,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Knows that reads take 1 ms, and may ask twice.
+    /// Returns statistics in which reads take 1 ms and the budget allows hedging.
     fn learned() -> Speculation {
         let mut speculation = Speculation::default();
         for _ in 0..1_000 {
@@ -229,7 +235,8 @@ mod tests {
         let at = MS + wait;
         assert_eq!(read.poll(MS, &mut speculation), Step::Wait(Some(at)));
         assert_eq!(read.poll(at, &mut speculation), Step::Ask(1));
-        // Never a third, and the end only when both have answered.
+        // No third replica is tried while two requests are pending, and the read continues until both have
+        // responded.
         assert_eq!(read.poll(at * 100, &mut speculation), Step::Wait(None));
         read.on_miss(Miss::Absent);
         assert_eq!(read.poll(at * 100, &mut speculation), Step::Wait(None));
@@ -245,12 +252,14 @@ mod tests {
             let start = MS * 1_000 * number;
             let mut read = HedgedRead::new(vec![0, 1, 2], start, &mut speculation);
             assert_eq!(read.poll(start, &mut speculation), Step::Ask(0));
-            let Step::Wait(Some(at)) = read.poll(start, &mut speculation) else { panic!("a second") };
+            let Step::Wait(Some(at)) = read.poll(start, &mut speculation) else {
+                panic!("expected a deadline for the hedged read")
+            };
             if read.poll(at, &mut speculation) == Step::Ask(1) {
                 seconds += 1;
             }
         }
-        assert!((100..=500 + BURST).contains(&seconds), "{seconds} of 10,000");
+        assert!((100..=500 + BURST).contains(&seconds), "{seconds} of 10,000 reads were hedged");
     }
 
     #[test]

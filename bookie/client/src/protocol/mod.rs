@@ -1,8 +1,9 @@
-//! The replicated ledger as state machines: events in, actions out.
+//! Implements the ledger replication protocol as sans-IO state machines, which take events and return
+//! actions.
 //!
-//! Used by the modules one level up, by unit tests and by seeded simulations. No socket, clock, random source
-//! or task in here: the same input always gives the same output. (BookKeeper's replication protocol, with the
-//! corrections that its TLA+ models led to.)
+//! The crate's I/O layer, unit tests and seeded simulations drive these machines. They use no socket, clock,
+//! random source or task, so the same input always produces the same output. The protocol is BookKeeper's,
+//! with the corrections that came from its TLA+ models.
 
 pub mod fencing;
 pub mod hedged;
@@ -13,5 +14,5 @@ pub mod slow_bookies;
 pub mod support;
 pub mod writer;
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exported at the paths of earlier releases")]
 pub use crate::compat::{batching, read_ahead, recoverer};

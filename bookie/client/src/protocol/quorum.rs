@@ -1,9 +1,9 @@
-//! Quorum arithmetic: the bookies of an entry, and how many answers are enough.
+//! Implements quorum arithmetic: which bookies store an entry, and how many responses are enough.
 
 use magnetar_proto_base::ids::EntryId;
 use std::hash::{Hash, Hasher};
 
-/// Ensemble (E), write quorum (Qw) and ack quorum (Qa), with E >= Qw >= Qa >= 1.
+/// A ledger's ensemble size (E), write quorum (Qw) and ack quorum (Qa), with E >= Qw >= Qa >= 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quorum {
     ensemble: usize,
@@ -11,20 +11,21 @@ pub struct Quorum {
     ack: usize,
 }
 
-/// The largest ensemble: slots are kept in the bits of a word.
+/// Maximum ensemble size. A set of slots is stored as the bits of a `u64`.
 pub const ENSEMBLE_MAX: usize = 64;
 
-/// The quorums are not 64 >= E >= Qw >= Qa >= 1.
+/// The error when the quorum sizes do not satisfy 64 >= E >= Qw >= Qa >= 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("quorums must be 64 >= ensemble >= write quorum >= ack quorum >= 1")]
 pub struct InvalidQuorum;
 
-/// A set of slots of the ensemble.
+/// A set of slots, which are positions in an ensemble.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Slots(u64);
 
-/// As 128 bits, which nothing else in a machine is hashed as: so a hasher can tell slots from ids, and see that two machines
-/// differ only in the order of their slots.
+/// Hashes the set as a `u128`, a width that no other field of the state machines uses. The model checker's
+/// hasher can then distinguish slots from ids, and detect states that differ only in the order of their
+/// slots.
 impl Hash for Slots {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hasher.write_u128(self.0.into());
@@ -32,47 +33,47 @@ impl Hash for Slots {
 }
 
 impl Slots {
-    /// No slot.
+    /// The empty set of slots.
     pub const NONE: Self = Self(0);
 
-    /// Adds a slot.
+    /// Adds a slot to the set.
     pub fn insert(&mut self, slot: usize) {
         self.0 |= 1 << slot;
     }
 
-    /// Takes a slot out.
+    /// Removes a slot from the set.
     pub fn remove(&mut self, slot: usize) {
         self.0 &= !(1 << slot);
     }
 
-    /// Whether the slot is in.
+    /// Returns whether the set contains the slot.
     pub fn contains(self, slot: usize) -> bool {
         self.0 & (1 << slot) != 0
     }
 
-    /// The slots in either set.
+    /// Returns the slots that are in either set.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The slots that are not in the other set.
+    /// Returns the slots of this set that are not in `other`.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// How many slots are in.
+    /// Returns the number of slots in the set.
     pub fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether none is in.
+    /// Returns whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The slots, ascending.
+    /// Iterates over the slots in ascending order.
     pub fn iter(self) -> impl Iterator<Item = usize> {
         let mut left = self.0;
         std::iter::from_fn(move || {
@@ -84,7 +85,7 @@ impl Slots {
 }
 
 impl Quorum {
-    /// Checks the sizes.
+    /// Creates a quorum configuration. Fails unless 64 >= ensemble >= write >= ack >= 1.
     pub fn new(ensemble: u32, write: u32, ack: u32) -> Result<Self, InvalidQuorum> {
         let size = |count: u32| usize::try_from(count).unwrap_or(usize::MAX);
         let (ensemble, write, ack) = (size(ensemble), size(write), size(ack));
@@ -92,49 +93,51 @@ impl Quorum {
         if valid { Ok(Self { ensemble, write, ack }) } else { Err(InvalidQuorum) }
     }
 
-    /// E.
+    /// Returns the ensemble size (E).
     pub fn ensemble(self) -> usize {
         self.ensemble
     }
 
-    /// Qw.
+    /// Returns the write quorum (Qw).
     pub fn write(self) -> usize {
         self.write
     }
 
-    /// Qa.
+    /// Returns the ack quorum (Qa).
     pub fn ack(self) -> usize {
         self.ack
     }
 
-    /// The slots that keep an entry, in writing order: entry i starts at slot i mod E.
+    /// Returns the slots that store the entry, in write order. The write set of entry i starts at slot i mod
+    /// E.
     pub fn write_set(self, entry: EntryId) -> impl Iterator<Item = usize> {
         let first = usize::try_from(entry.0 % self.ensemble as u64).unwrap_or(0);
         (0..self.write).map(move |offset| (first + offset) % self.ensemble)
     }
 
-    /// Whether the slot keeps the entry.
+    /// Returns whether the slot is in the entry's write set.
     pub fn keeps(self, entry: EntryId, slot: usize) -> bool {
         self.write_set(entry).any(|other| other == slot)
     }
 
-    /// Whether so many acks make an entry durable.
+    /// Returns whether `acks` acknowledgements reach the ack quorum.
     pub fn is_acknowledged(self, acks: usize) -> bool {
         acks >= self.ack
     }
 
-    /// Whether an entry of which so many copies failed can no longer reach Qa.
+    /// Returns whether an entry cannot reach the ack quorum after `failures` of its writes have failed.
     pub fn is_out_of_reach(self, failures: usize) -> bool {
         failures > self.write - self.ack
     }
 
-    /// Whether so many bookies of a write set that deny an entry prove that no Qa of them can ever have held it.
+    /// Returns whether `denials` "no such entry" responses from a write set prove that the entry never
+    /// reached the ack quorum.
     pub fn proves_absence(self, denials: usize) -> bool {
         denials > self.write - self.ack
     }
 
-    /// Whether fencing so many slots leaves no write set with Qa unfenced bookies: then no older writer can get another
-    /// entry acknowledged.
+    /// Returns whether fencing the `answered` slots leaves every write set with fewer unfenced bookies than
+    /// the ack quorum. If so, the old writer cannot get another entry acknowledged.
     pub fn is_covered(self, answered: Slots) -> bool {
         (0..self.ensemble).all(|first| {
             let set = (0..self.write).map(|offset| (first + offset) % self.ensemble);

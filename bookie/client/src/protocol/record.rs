@@ -1,26 +1,28 @@
-//! The allowed changes of a ledger's record. Each function decides from the record as it was read; the result
-//! is written by compare-and-set.
+//! Defines the allowed changes to a ledger's metadata. Each function decides based on the metadata as it was
+//! read, and the caller writes the result by compare-and-set.
 //!
-//! A function returns the record to write, or `None` if the change is there already. So a write whose outcome
-//! is unknown is settled by reading the record and deciding again.
+//! A function returns the metadata to write, or `None` if the change is already applied. A write with an
+//! unknown outcome is therefore resolved by reading the metadata and calling the function again.
 
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 
-/// The record says that the ledger is not the caller's to change (any more).
+/// The error when a ledger's metadata shows that the caller may not change the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotOurs {
-    /// A recovery has begun or ended, or other bookies are in the ensemble than its writer put there.
-    #[error("somebody else has taken the ledger over")]
+    /// Another client has started or finished a recovery, or the ensemble is not the one that the writer
+    /// stored.
+    #[error("another client has taken over the ledger")]
     TakenOver,
-    /// A ledger in recovery is open again: no rule of the protocol leads there.
-    #[error("the ledger was opened again while it was being recovered")]
+    /// A ledger that was in recovery is open again, which the protocol never allows.
+    #[error("the ledger's state changed back to open during recovery")]
     Reopened,
 }
 
-/// The first step of a recovery: from then on the writer can record no other ensemble.
+/// Moves an open ledger to the `InRecovery` state, which stops its writer from storing ensemble changes.
+/// Returns `None` if the ledger is already in recovery or closed.
 pub fn begin_recovery(record: &LedgerMetadata) -> Option<LedgerMetadata> {
     match record.state {
         LedgerState::Open => Some(LedgerMetadata { state: LedgerState::InRecovery, ..record.clone() }),
@@ -28,8 +30,8 @@ pub fn begin_recovery(record: &LedgerMetadata) -> Option<LedgerMetadata> {
     }
 }
 
-/// The last step of a recovery that found the end `closed`, with the ensembles that it wrote to. A ledger that is closed
-/// already stays as it is: another recovery was quicker, and what it found is the end.
+/// Closes a recovered ledger with the state `closed`, and adds the ensembles that the recovery wrote to.
+/// Returns `None` if a concurrent recovery has already closed the ledger; that recovery's result is final.
 pub fn close_recovered(
     record: &LedgerMetadata,
     closed: LedgerState,
@@ -39,7 +41,10 @@ pub fn close_recovered(
         LedgerState::InRecovery => {
             let mut record = closed_at(record, closed);
             let (start, _) = record.last_segment();
-            assert!(segments.keys().all(|first| *first >= start), "segments are only added at the end");
+            assert!(
+                segments.keys().all(|first| *first >= start),
+                "recovery must not add a segment before the ledger's last segment"
+            );
             record.segments.extend(segments.iter().map(|(first, ensemble)| (*first, ensemble.clone())));
             Ok(Some(record))
         }
@@ -48,7 +53,8 @@ pub fn close_recovered(
     }
 }
 
-/// The end that the writer found, as long as no recovery has begun.
+/// Closes a ledger on behalf of its writer. Returns `None` if the ledger is already closed at the same entry,
+/// and fails if it is in recovery or closed at another entry.
 pub fn close_written(
     record: &LedgerMetadata,
     closed: LedgerState,
@@ -61,13 +67,19 @@ pub fn close_written(
 }
 
 fn closed_at(record: &LedgerMetadata, closed: LedgerState) -> LedgerMetadata {
-    let LedgerState::Closed { last_entry, .. } = closed else { panic!("a ledger ends by being closed") };
+    let LedgerState::Closed { last_entry, .. } = closed else {
+        panic!("the final state of a ledger must be Closed")
+    };
     let (segment_start, _) = record.last_segment();
-    assert!(last_entry >= segment_start.prev(), "what lies before the last segment was confirmed");
+    assert!(
+        last_entry >= segment_start.prev(),
+        "closing a ledger must keep every entry before its last segment"
+    );
     LedgerMetadata { state: closed, ..record.clone() }
 }
 
-/// Other bookies from `first_entry` on, while the ledger is open and its last segment is still `before`.
+/// Sets the ensemble for the entries from `first_entry` on. Fails unless the ledger is open and its last
+/// ensemble is still `before`.
 pub fn change_ensemble(
     record: &LedgerMetadata,
     first_entry: EntryId,
@@ -85,7 +97,8 @@ pub fn change_ensemble(
         return Err(NotOurs::TakenOver);
     }
     let mut record = record.clone();
-    // Equal to the start of the last segment: that segment has no confirmed entry, so it is replaced.
+    // If `first_entry` is the start of the last segment, that segment has no confirmed entry and is
+    // overwritten.
     record.segments.insert(first_entry, ensemble.to_vec());
     Ok(Some(record))
 }

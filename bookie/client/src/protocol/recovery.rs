@@ -1,13 +1,14 @@
-//! The recovery of a ledger, from the first fence to its end: what to ask, what to write again, when to stop.
+//! Implements ledger recovery as a state machine, which decides what to read, what to rewrite and where the
+//! ledger ends.
 //!
 //! ```text
-//!   Fencing ──every write set covered──▶ Copying ──first absent entry, all before it durable──▶ Ended
-//!      └──────── stuck ────────▶ Ended ◀── front entry of unknown fate; its copy out of reach ──┘
+//!   Fencing ──every write set fenced───▶ Copying ──first absent entry, all before it durable──▶ Ended
+//!      └──────── stuck ────────▶ Ended ◀── next entry is undecidable or cannot be rewritten ──┘
 //! ```
 //!
-//! Entries are probed a window at a time but judged strictly in order. What lies behind the first absent
-//! entry does not matter, errors included. A ledger never ends before an entry that may have been
-//! acknowledged.
+//! A window of entries is probed concurrently, but the results are evaluated strictly in order. Responses
+//! about entries after the first absent one are ignored, including errors. Recovery never ends a ledger
+//! before an entry that may have been acknowledged.
 
 use super::fencing;
 use super::quorum::{Quorum, Slots};
@@ -15,64 +16,68 @@ use super::writer::{self, PendingEntry, WriterFailure, WriterMachine};
 use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
 
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exported at the paths of earlier releases")]
 pub use crate::compat::recovery::{Answer, FenceMachine, FoundEntry, Probe, ProbeMachine, Progress};
 
-/// What the shell must do.
+/// An I/O action that the caller must perform for the recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Ask, with a fence, the bookie in this slot of the last ensemble that was recorded when the recovery began.
+    /// Send a fencing read to a bookie of the ensemble that was last in the metadata when the recovery
+    /// started.
     Ask {
-        /// The slot.
+        /// The bookie's position in that ensemble.
         slot: usize,
-        /// `None`: the newest entry that the bookie has.
+        /// The entry to read, or `None` for the newest entry on the bookie.
         entry: Option<EntryId>,
     },
-    /// Send a found entry to the bookie in this slot of the recovery's own ensemble, past the fence. That ensemble begins
-    /// as the recorded one.
+    /// Write a recovered entry to a bookie of the recovery's own ensemble, bypassing the fence. That ensemble
+    /// starts as a copy of the ledger's last ensemble.
     Send {
-        /// The slot.
+        /// The bookie's position in the recovery's ensemble.
         slot: usize,
-        /// Which entry.
+        /// The entry to write.
         entry: PendingEntry,
     },
-    /// Put other bookies into these slots of the recovery's own ensemble from `first_entry` on, and report it. They are
-    /// recorded only when the ledger is closed: other recoveries must find the ensemble that the writer used.
+    /// Replace bookies in the recovery's own ensemble from `first_entry` on, and report the result to the
+    /// machine. The change is stored only when the ledger is closed, because concurrent recoveries must read
+    /// from the ensemble that the writer used.
     Replace {
-        /// Where the segment starts.
+        /// The first entry of the new segment.
         first_entry: EntryId,
-        /// The slots to be filled anew.
+        /// The slots whose bookies should be replaced.
         failed: Slots,
-        /// Without it an entry cannot be made durable.
+        /// Whether an entry cannot reach its ack quorum without the replacement.
         required: bool,
     },
 }
 
-/// The end that was found. Every entry up to it is durable on Qa bookies.
+/// The end of a recovered ledger. Every entry up to it is durable on an ack quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Recovered {
-    /// `None`: the ledger is empty.
+    /// The ledger's last entry, or `None` if the ledger is empty.
     pub last_entry: Option<EntryId>,
-    /// Payload bytes up to there; `None` when no entry had to be written again, so that none has told it.
+    /// Total payload bytes up to and including the last entry. `None` if no entry was rewritten, in which
+    /// case the caller must read the length from the last entry.
     pub length: Option<u64>,
 }
 
-/// Why nothing can be said about the end now. The ledger stays in recovery, and another attempt may find it.
+/// The reason why a recovery attempt failed. The ledger stays in recovery, and a later attempt may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecoveryFailure {
-    /// Too few bookies answered to be sure that the writer is fenced.
+    /// Too few bookies responded to guarantee that the writer is fenced.
     NotFenced,
-    /// Too few bookies answered to know whether this entry exists.
+    /// Too few bookies responded to determine whether this entry exists.
     Unknown(EntryId),
-    /// A found entry could not be made durable.
+    /// A recovered entry could not be written to an ack quorum.
     NotCopied(WriterFailure),
 }
 
-/// See the module.
+/// The state machine for one recovery attempt. It fences the ledger, rewrites the entries after the last add
+/// confirmed, and finds the last entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RecoveryMachine {
     quorum: Quorum,
-    /// Entries probed or being written again at once; at least 1.
+    /// Maximum number of entries that are probed or rewritten concurrently. It is at least 1.
     window: u64,
     phase: Phase,
     actions: VecDeque<Action>,
@@ -88,22 +93,25 @@ enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Copying {
     writer: WriterMachine,
-    /// Of the entries after the last one written, in order. Once the end is found, of none.
+    /// The probes for the entries after the last rewritten one, in entry order. The queue is empty once the
+    /// end of the ledger is found.
     probes: VecDeque<fencing::ProbeMachine>,
     ended: bool,
-    /// As the last found entry told it.
+    /// The ledger length from the header of the last recovered entry.
     length: Option<u64>,
 }
 
 impl RecoveryMachine {
-    /// `last_segment_start` is the first entry of the last recorded segment.
+    /// Starts a recovery. `last_segment_start` is the first entry of the last segment in the ledger's
+    /// metadata.
     pub fn new(quorum: Quorum, last_segment_start: EntryId, window: u64) -> Self {
         let phase = Phase::Fencing(fencing::FenceMachine::new(quorum, last_segment_start));
         let actions = (0..quorum.ensemble()).map(|slot| Action::Ask { slot, entry: None }).collect();
         Self { quorum, window: window.max(1), phase, actions }
     }
 
-    /// A bookie answered a question, or failed to. Each question's fate must be reported once.
+    /// Records the response to an `Ask` action, or its failure. The caller must report each request exactly
+    /// once.
     pub fn on_answer(&mut self, slot: usize, entry: Option<EntryId>, answer: Answer) {
         match (&mut self.phase, entry) {
             (Phase::Fencing(fence), None) => {
@@ -119,13 +127,15 @@ impl RecoveryMachine {
                 }
             }
             (Phase::Copying(copying), Some(entry)) => copying.on_answer(entry, answer),
-            // Late answers to the first question, and those to probes behind the end.
+            // Late responses to the initial fencing reads, and responses that arrive after recovery has
+            // ended, are ignored.
             _ => {}
         }
         self.go_on();
     }
 
-    /// Whether an answer about the entry, or the newest one, can still change anything.
+    /// Returns whether a response about `entry` can still affect the recovery. `None` stands for the initial
+    /// read of the newest entry.
     pub fn awaits(&self, entry: Option<EntryId>) -> bool {
         match (&self.phase, entry) {
             (Phase::Fencing(_), entry) => entry.is_none(),
@@ -134,8 +144,8 @@ impl RecoveryMachine {
         }
     }
 
-    /// What became of copies that were sent, reported to the machine that keeps count of them (see
-    /// [`WriterMachine::on_added`]); and of bookies that were to be replaced.
+    /// Runs a closure on the writer that rewrites the recovered entries, and then advances the recovery.
+    /// Callers use this to report add outcomes (see [`WriterMachine::on_added`]) and bookie replacements.
     pub fn tell_writer(&mut self, tell: impl FnOnce(&mut WriterMachine)) {
         if let Phase::Copying(copying) = &mut self.phase {
             tell(&mut copying.writer);
@@ -143,12 +153,12 @@ impl RecoveryMachine {
         self.go_on();
     }
 
-    /// The next thing to do.
+    /// Returns the next action that the caller must perform, if any.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// How it ended, if it has.
+    /// Returns the result of the recovery, or `None` while it is still running.
     pub fn outcome(&self) -> Option<Result<Recovered, RecoveryFailure>> {
         match &self.phase {
             Phase::Ended(outcome) => Some(*outcome),
@@ -156,7 +166,7 @@ impl RecoveryMachine {
         }
     }
 
-    /// Whether every write set is fenced.
+    /// Returns whether enough bookies of every write set are fenced to stop the old writer.
     pub fn is_fenced(&self) -> bool {
         !matches!(self.phase, Phase::Fencing(_) | Phase::Ended(Err(RecoveryFailure::NotFenced)))
     }
@@ -187,12 +197,12 @@ impl RecoveryMachine {
 }
 
 impl Copying {
-    /// The entry that the first probe is about.
+    /// Returns the id of the next entry to recover, which the first probe refers to.
     fn front(&self) -> EntryId {
         self.writer.last_add_pushed().map_or(EntryId::ZERO, EntryId::next)
     }
 
-    /// The place among the probes of the one about the entry, if there is one.
+    /// Returns the index of the entry's probe in `probes`, if the entry is being probed.
     fn index_of(&self, entry: EntryId) -> Option<usize> {
         let index = usize::try_from(entry.0.checked_sub(self.front().0)?).ok()?;
         (index < self.probes.len()).then_some(index)
@@ -204,7 +214,8 @@ impl Copying {
         }
     }
 
-    /// Writes what is known to exist again, in order.
+    /// Rewrites, in order, the entries that the probes have found. Stops at the first entry that is undecided
+    /// or absent.
     fn write_found(&mut self) -> Result<(), RecoveryFailure> {
         while let Some(probe) = self.probes.front() {
             match probe.progress() {
@@ -218,21 +229,24 @@ impl Copying {
                     self.probes.pop_front();
                     self.length = Some(found.length);
                     let written = self.writer.append_at(found.payload, found.length);
-                    assert!(written.is_err() || written == Ok(found.id), "entries are recovered in order");
+                    assert!(
+                        written.is_err() || written == Ok(found.id),
+                        "recovery must rewrite each entry under its original id"
+                    );
                 }
             }
         }
         self.writer.failure().map_or(Ok(()), |failure| Err(RecoveryFailure::NotCopied(failure)))
     }
 
-    /// The end, once everything before it is durable.
+    /// Returns the end of the ledger once it is known and all rewritten entries are confirmed.
     fn recovered(&self) -> Option<Recovered> {
         let last_entry = self.writer.last_add_confirmed();
         let done = self.ended && last_entry == self.writer.last_add_pushed();
         done.then_some(Recovered { last_entry, length: self.length })
     }
 
-    /// Asks for the entries of the window that have not been asked for.
+    /// Starts probes for the entries in the window that are not being probed yet.
     fn probe_on(&mut self, quorum: Quorum, window: u64, actions: &mut VecDeque<Action>) {
         if self.ended {
             return;
@@ -269,7 +283,7 @@ mod tests {
         std::iter::from_fn(|| machine.poll_action()).collect()
     }
 
-    /// Fenced, with entry 4 confirmed.
+    /// Returns a recovery that has fenced the ledger and found entry 4 as the last add confirmed.
     fn fenced() -> RecoveryMachine {
         let mut machine = RecoveryMachine::new(Quorum::new(3, 3, 2).expect("valid"), EntryId::ZERO, WINDOW);
         assert_eq!(actions(&mut machine).len(), 3);
@@ -344,7 +358,7 @@ mod tests {
         let mut machine = fenced();
         let awaits = |machine: &RecoveryMachine, id| machine.awaits(Some(EntryId(id)));
         assert!(!machine.awaits(None) && !awaits(&machine, 4) && awaits(&machine, 5) && awaits(&machine, 8));
-        assert!(!awaits(&machine, 9), "it was not asked for");
+        assert!(!awaits(&machine, 9), "entry 9 was never probed");
         machine.on_answer(0, Some(EntryId(5)), entry(5, Some(4)));
         assert!(!awaits(&machine, 5) && awaits(&machine, 6));
         absent(&mut machine, 6);
@@ -356,7 +370,11 @@ mod tests {
         let mut machine = fenced();
         actions(&mut machine);
         machine.on_answer(0, Some(EntryId(5)), entry(5, Some(4)));
-        assert_eq!(actions(&mut machine).len(), 3, "only the copies are sent");
+        assert_eq!(
+            actions(&mut machine).len(),
+            3,
+            "the only actions are the three writes of the recovered entry"
+        );
         for slot in 0..2 {
             machine.tell_writer(|writer| writer.on_added(slot, EntryId(5), AddOutcome::Stored));
         }

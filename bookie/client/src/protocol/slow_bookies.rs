@@ -1,35 +1,38 @@
-//! Finds slow bookies by comparing their latency with their peers', quarantines them, and readmits them after
-//! quick probes.
+//! Detects slow bookies by comparing their latency with that of their peers, quarantines them, and readmits
+//! them after several fast probes.
 //!
 //! ```text
-//!   Watched ──far slower than its peers, window after window──▶ Quarantined ──probes in a row as quick as peers──▶ Watched
+//!   Watched ──much slower than its peers for several windows──▶ Quarantined ──several fast probes in a row──▶ Watched
 //! ```
 //!
-//! Slowness is relative: if all bookies are slow, the load is the cause, and moving ledgers would make it
-//! worse. So a verdict needs peers, only a part of the bookies can be quarantined at once, and verdicts and
-//! replacements are limited in rate.
+//! Slowness is relative: if all bookies are slow, the cause is load, and moving ledgers would make it worse.
+//! A bookie is therefore quarantined only if it can be compared with peers, only a fraction of the bookies
+//! can be quarantined at once, and quarantines and replacements are rate-limited.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// When a bookie counts as slow, and for how long.
+/// The thresholds for quarantining and readmitting slow bookies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowConfig {
-    /// Latencies below this are never slow: some milliseconds more or less are no reason to move a ledger. Default 100 ms.
+    /// The latency below which a bookie is never considered slow, because a few milliseconds do not justify
+    /// an ensemble change. Default 100 ms.
     pub floor: Duration,
-    /// How many times the latency of its peers a slow bookie has. Default 5.
+    /// The factor by which a bookie's latency must exceed the median of its peers to count as slow. Default
+    /// 5.
     pub factor: u32,
-    /// Windows in a row that a bookie must be slow in. Default 4: at four windows a second, one second.
+    /// Number of consecutive windows in which a bookie must be slow before it is quarantined. Default 4,
+    /// which is one second.
     pub windows: u32,
-    /// Between one verdict and the next. Default 5 s.
+    /// Minimum interval between quarantining one bookie and the next. Default 5 s.
     pub verdict_pause: Duration,
-    /// Between one ledger's replacement of a slow bookie and the next ledger's: each writes to the metadata store. Default
-    /// 20 ms.
+    /// Minimum interval between ensemble changes that replace a slow bookie, across all ledgers. Each change
+    /// writes to the metadata store. Default 20 ms.
     pub replacement_pause: Duration,
-    /// Between the probes of a bookie that is set aside. Default 1 s.
+    /// Interval between latency probes of a quarantined bookie. Default 1 s.
     pub probe_pause: Duration,
-    /// Probes in a row that must be quick. Doubles each time that the same bookie is set aside again, up to 16 times as
-    /// many. Default 3.
+    /// Number of consecutive fast probes that end a quarantine. It doubles each time the same bookie is
+    /// quarantined again, up to a factor of 16. Default 3.
     pub probes: u32,
 }
 
@@ -47,30 +50,33 @@ impl Default for SlowConfig {
     }
 }
 
-/// Peers whose latency a verdict needs: with fewer, it could be they that are quick.
+/// Minimum number of peers to compare a bookie with. A single peer might just be unusually fast.
 const PEERS_MIN: usize = 2;
-/// One in so many bookies may be set aside at once, but always one.
+/// The inverse of the fraction of bookies that may be quarantined at once. At least one bookie can always be
+/// quarantined.
 const QUARANTINED_SHARE: usize = 3;
-/// The most that [`SlowConfig::probes`] is multiplied by.
+/// Maximum number of times that [`SlowConfig::probes`] is doubled for a bookie that is quarantined
+/// repeatedly.
 const RELAPSES_MAX: u32 = 4;
-/// After so long without a verdict a bookie's earlier ones are forgotten.
+/// Time after a bookie's readmission at which its earlier quarantines are forgotten.
 const RELAPSE_MEMORY: Duration = Duration::from_secs(600);
 
-/// What is to be done, or has happened.
+/// An event or a probe request from the slow-bookie detector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict<K> {
-    /// This bookie is set aside: ledgers may replace it, and new ones should not choose it.
+    /// The bookie has been quarantined. Open ledgers may replace it, and new ledgers should avoid it.
     Quarantined {
-        /// Which.
+        /// The slow bookie.
         bookie: K,
-        /// What its adds take.
+        /// The bookie's add latency.
         latency: Duration,
-        /// What those of its peers take.
+        /// The median add latency of the bookie's peers.
         peers: Duration,
     },
-    /// Time an add at this bookie, and report it with [`SlowBookies::on_probe`].
+    /// The caller should measure the latency of one add to this bookie, and report it with
+    /// [`SlowBookies::on_probe`].
     Probe(K),
-    /// This bookie is as quick as its peers again.
+    /// The bookie is as fast as its peers again, and has left quarantine.
     Readmitted(K),
 }
 
@@ -87,21 +93,22 @@ struct Bookie {
     judged_at: Duration,
 }
 
-/// See the module. `K` names a bookie.
+/// A state machine that quarantines bookies that are much slower than their peers, and readmits them when
+/// they recover. `K` is the bookie's id.
 #[derive(Debug)]
 pub struct SlowBookies<K> {
     config: SlowConfig,
-    /// Only those that have been slow lately.
+    /// The state of each bookie that has been slow recently. Healthy bookies have no entry.
     bookies: BTreeMap<K, Bookie>,
     verdicts: Vec<Verdict<K>>,
     next_verdict: Duration,
     next_replacement: Duration,
-    /// What the adds of a bookie that is not slow took at last.
+    /// The median add latency of the bookies outside quarantine, from the last window with samples.
     usual: Duration,
 }
 
 impl<K: Ord + Clone> SlowBookies<K> {
-    /// No bookie is slow.
+    /// Creates a detector in which no bookie is quarantined.
     pub fn new(config: SlowConfig) -> Self {
         Self {
             config,
@@ -113,9 +120,11 @@ impl<K: Ord + Clone> SlowBookies<K> {
         }
     }
 
-    /// What adds took in the window that ends now, at each bookie that had any; and the bookies that are registered.
+    /// Evaluates the latency window that ends at `now`. `samples` has the add latency of each bookie that had
+    /// adds, and `registered` lists all registered bookies.
     pub fn on_window(&mut self, now: Duration, samples: &[(K, Duration)], registered: &[K]) {
-        // A bookie that has gone is not probed, and starts anew if it comes back.
+        // A bookie that is no longer registered is forgotten, so it is not probed and has a clean history if
+        // it returns.
         self.bookies
             .retain(|bookie, _| registered.contains(bookie) || samples.iter().any(|(k, _)| k == bookie));
         let compared: Vec<&(K, Duration)> =
@@ -135,7 +144,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
                 None => self.clear(now, bookie),
             }
         }
-        // A bookie that is not used cannot be slow in a row.
+        // A window without samples for a bookie resets its count of consecutive slow windows.
         for (bookie, known) in &mut self.bookies {
             if let State::Watched { strikes } = &mut known.state
                 && !compared.iter().any(|(k, _)| k == bookie)
@@ -145,7 +154,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
         }
     }
 
-    /// What is to be done now.
+    /// Returns the next quarantine event or due probe, if any.
     pub fn poll(&mut self, now: Duration) -> Option<Verdict<K>> {
         if !self.verdicts.is_empty() {
             return Some(self.verdicts.remove(0));
@@ -159,7 +168,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
         })
     }
 
-    /// A probe ended: with what it took, or with `None` when it failed.
+    /// Records the result of a probe. `latency` is `None` if the probe failed.
     pub fn on_probe(&mut self, now: Duration, bookie: &K, latency: Option<Duration>) {
         let quick = latency.is_some_and(|latency| latency <= self.threshold(self.usual) / 2);
         let config = self.config;
@@ -177,17 +186,18 @@ impl<K: Ord + Clone> SlowBookies<K> {
         }
     }
 
-    /// Whether this bookie is set aside.
+    /// Returns whether the bookie is quarantined as slow.
     pub fn is_quarantined(&self, bookie: &K) -> bool {
         self.bookies.get(bookie).is_some_and(|known| matches!(known.state, State::Quarantined { .. }))
     }
 
-    /// Whether any is.
+    /// Returns whether any bookie is quarantined as slow.
     pub fn any_quarantined(&self) -> bool {
         self.bookies.values().any(|known| matches!(known.state, State::Quarantined { .. }))
     }
 
-    /// Leave for one ledger to replace a slow bookie; false when it must wait for its turn.
+    /// Takes a permit for one ledger to replace a slow bookie. Returns false if the rate limit does not allow
+    /// a replacement yet.
     pub fn may_replace(&mut self, now: Duration) -> bool {
         let may = now >= self.next_replacement;
         if may {
@@ -228,7 +238,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
     }
 }
 
-/// The middle one; of two, the quicker.
+/// Returns the median latency. With an even number of samples, returns the lower of the two middle values.
 fn lower_median(latencies: impl Iterator<Item = Duration>) -> Option<Duration> {
     let mut sorted: Vec<Duration> = latencies.collect();
     sorted.sort_unstable();

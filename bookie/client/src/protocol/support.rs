@@ -1,36 +1,39 @@
-//! Whether a bookie supports a request that not every version or configuration answers. Learnt from its answers.
+//! Tracks whether a bookie supports an optional request, based on how the bookie has responded so far.
 
 use std::time::Duration;
 
-/// What is known of one bookie and one kind of request.
+/// Whether one bookie is known to support one kind of optional request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Support {
-    /// Never asked.
+    /// The request has never been sent to the bookie.
     #[default]
     Unknown,
-    /// It has answered such a request.
+    /// The bookie has responded to such a request, so it supports it.
     Known,
-    /// It refused, or did not answer the first such request. Asked again after this time: it may have been upgraded.
+    /// The bookie rejected the request or did not respond to the first one. The request is retried after this
+    /// time, because the bookie may have been upgraded.
     MissingUntil(Duration),
 }
 
 impl Support {
-    /// Whether to ask it.
+    /// Returns whether the request may be sent to the bookie at `now`.
     pub fn may_ask(self, now: Duration) -> bool {
         !matches!(self, Self::MissingUntil(until) if now < until)
     }
 
-    /// It answered, whatever the answer's code but for a refusal.
+    /// Records that the bookie responded with any status other than "unsupported".
     pub fn on_answer(&mut self) {
         *self = Self::Known;
     }
 
-    /// It said that it does not know the request.
+    /// Records that the bookie rejected the request as unsupported. The request is not sent again before
+    /// `until`.
     pub fn on_refusal(&mut self, until: Duration) {
         *self = Self::MissingUntil(until);
     }
 
-    /// No answer came. That says nothing of a bookie that has answered before: it may have died.
+    /// Records that the bookie did not respond. This counts as "unsupported" only if the bookie has never
+    /// responded to the request, because otherwise it has probably just crashed.
     pub fn on_silence(&mut self, until: Duration) {
         if *self != Self::Known {
             self.on_refusal(until);
@@ -60,6 +63,6 @@ mod tests {
         bookie.on_silence(LATER);
         assert!(bookie.may_ask(NOW));
         bookie.on_refusal(LATER);
-        assert!(!bookie.may_ask(NOW), "but believed when it says so itself");
+        assert!(!bookie.may_ask(NOW), "an explicit rejection overrides an earlier response");
     }
 }

@@ -1,80 +1,83 @@
-//! The writer of an open ledger: entry ids, acknowledgements in order, ensemble changes.
+//! Implements the writer of an open ledger as a state machine, which assigns entry ids, confirms entries in
+//! order and requests ensemble changes.
 //!
 //! ```text
-//! last add confirmed <= last add pushed;   pending = (last add confirmed, last add pushed], and what is retained
+//! last add confirmed <= last add pushed;   pending = retained entries + (last add confirmed, last add pushed]
 //!
-//!   Open ──bookie fails, replacement wanted──▶ Changing ──metadata changed──▶ Open
+//!   Open ──bookie fails, replacement needed──▶ Changing ──metadata changed──▶ Open
 //!     │                                           │
-//!     └──fenced, or Qa out of reach──▶ Failed ◀───┘ (another client closed or recovers the ledger)
+//!     └──fenced, or Qa unreachable───▶ Failed ◀───┘ (another client closed or recovers the ledger)
 //! ```
 //!
-//! An entry may only be confirmed if a reader that opens the ledger now finds it. While the ensemble changes,
-//! that reader may see the old ensemble or the new one. So an entry is confirmed then if Qa bookies have it
-//! that are in both. Such entries are retained until the change has ended: they belong to the new segment,
-//! and its new bookies must get them too.
+//! An entry may be confirmed only if a reader that opens the ledger at that moment would find it. During an
+//! ensemble change, that reader may see the old or the new ensemble, so an entry is confirmed only by an ack
+//! quorum (Qa) of bookies that are in both. Such entries are retained until the change ends, because they
+//! belong to the new segment and its new bookies must receive them too.
 
 use super::quorum::{Quorum, Slots};
 use bytes::Bytes;
 use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
 
-/// How one add ended at one bookie.
+/// The outcome of one add on one bookie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AddOutcome {
-    /// Durable there.
+    /// The bookie stored the entry durably.
     Stored,
-    /// The ledger is fenced there.
+    /// The bookie rejected the add because the ledger is fenced.
     Fenced,
-    /// The bookie has another master key for the ledger.
+    /// The bookie rejected the add because it has a different master key for the ledger.
     Unauthorized,
-    /// No answer, or an error of that bookie: whether it is stored is unknown.
+    /// The bookie did not respond or returned an error. The entry may or may not be stored.
     Failed,
 }
 
-/// What the shell must do.
+/// An I/O action that the caller must perform for the writer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Send the entry to the bookie in `slot`.
     Send {
-        /// The slot of the current ensemble.
+        /// The bookie's position in the current ensemble.
         slot: usize,
-        /// Which entry.
+        /// The entry to send.
         entry: PendingEntry,
     },
-    /// Record another ensemble from `first_entry` on, with other bookies in these slots, and report it.
+    /// Replace the bookies in the `failed` slots from `first_entry` on, store the new ensemble in the
+    /// metadata, and report the result to the machine.
     ChangeEnsemble {
-        /// Where the new segment starts: one after the last add confirmed.
+        /// The first entry of the new segment, which is the entry after the last add confirmed.
         first_entry: EntryId,
-        /// The slots to be filled anew.
+        /// The slots whose bookies should be replaced.
         failed: Slots,
-        /// Without it an entry cannot be acknowledged: even a bookie that failed lately is worth a try.
+        /// Whether an entry cannot reach its ack quorum without the change. If so, even a recently failed
+        /// bookie may be chosen.
         required: bool,
     },
 }
 
-/// An entry on its way.
+/// An appended entry that is being written to its bookies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PendingEntry {
-    /// Its id.
+    /// The id of the entry.
     pub id: EntryId,
-    /// The beginning of what it carries, where that is in two parts.
+    /// Optional bytes that are stored in front of `payload` as part of the same entry.
     pub prefix: Option<Bytes>,
-    /// What it carries.
+    /// The payload of the entry.
     pub payload: Bytes,
-    /// Payload bytes of the ledger up to and including it.
+    /// Total payload bytes of the ledger up to and including this entry.
     pub length: u64,
-    /// The last add confirmed when it was sent first.
+    /// The writer's last add confirmed at the time the entry was first sent.
     pub last_add_confirmed: Option<EntryId>,
 }
 
-/// Why the writer can go on no more. Everything not confirmed is of unknown fate.
+/// The reason why a writer has failed permanently. Unconfirmed entries may or may not be in the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WriterFailure {
     /// A newer owner has fenced, recovered or closed the ledger.
     Fenced,
-    /// The master key is not the ledger's.
+    /// A bookie rejected the writer's master key.
     Unauthorized,
-    /// Too many copies of an entry failed, and there is no bookie to replace them.
+    /// An entry cannot reach its ack quorum because too many bookies failed, and no replacement is available.
     OutOfReach,
 }
 
@@ -91,48 +94,56 @@ enum State {
     Changing {
         failed: Slots,
         required: bool,
-        /// Bookies came or went since it was asked for: what was found before is no last word.
+        /// Whether the set of available bookies changed after this ensemble change was requested. If so, a
+        /// "no replacement" result may be stale, and the change is retried.
         news: bool,
     },
     Failed(WriterFailure),
 }
 
-/// See the module.
+/// The state machine of a ledger's writer. It assigns entry ids, confirms entries in order once they reach
+/// the ack quorum, and requests ensemble changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WriterMachine {
     quorum: Quorum,
     state: State,
     next: EntryId,
     confirmed: Option<EntryId>,
-    /// Set for a recovery: the last add confirmed that it sends along with entries, which stays the one it
-    /// began with. What the recovery confirms itself may be on an ensemble that is recorded only when it
-    /// closes the ledger. If it fails before, the next recovery must not take those entries for durable.
+    /// The last add confirmed at which a recovery started, or `None` for a normal writer. A recovery sends
+    /// this fixed value with every entry, because the entries that it confirms may be on an ensemble that is
+    /// stored only when the ledger is closed. If the recovery fails before that, the next recovery must not
+    /// treat those entries as durable.
     recovered_from: Option<Option<EntryId>>,
-    /// Payload bytes up to the last add confirmed, and up to the last add pushed.
+    /// Total payload bytes up to the last add confirmed. `length` is the total up to the last add pushed.
     confirmed_length: u64,
     length: u64,
-    /// Retained entries, then those that are not confirmed.
+    /// The entries held in memory, in id order: first the retained entries, then the unconfirmed ones.
     pending: VecDeque<Pending>,
-    /// Number of retained entries: confirmed while the ensemble changes.
+    /// Number of entries at the front of `pending` that were confirmed during the current ensemble change,
+    /// and are retained for the new bookies.
     retained: usize,
-    /// Payload bytes up to the first pending entry.
+    /// Total payload bytes of the entries before the first one in `pending`.
     settled_length: u64,
     actions: VecDeque<Action>,
-    /// Slots whose bookie failed and that wait for the running change to end, or for a replacement to exist.
+    /// The slots whose bookie failed or is slow. They are replaced once no other change is in progress and a
+    /// replacement is available.
     suspects: Slots,
-    /// No replacement existed when last asked: the writer goes on without until told otherwise.
+    /// Whether the last ensemble change found no replacement. Optional changes are not requested again until
+    /// the set of bookies changes.
     no_replacement: bool,
-    /// Whether a pending entry has lost too many copies to be acknowledged by its bookies as they are.
+    /// Whether a pending entry has failed on too many bookies to reach the ack quorum in the current
+    /// ensemble.
     out_of_reach: bool,
 }
 
 impl WriterMachine {
-    /// The writer of a new, empty ledger.
+    /// Creates the writer of a new, empty ledger.
     pub fn new(quorum: Quorum) -> Self {
         Self { recovered_from: None, ..Self::resume(quorum, None, 0) }
     }
 
-    /// A writer that goes on after `confirmed`, where the ledger has `length` bytes: that of a recovery.
+    /// Creates the writer that a recovery uses. It continues after the entry `confirmed`, at which the ledger
+    /// has `length` bytes.
     pub fn resume(quorum: Quorum, confirmed: Option<EntryId>, length: u64) -> Self {
         Self {
             quorum,
@@ -152,23 +163,24 @@ impl WriterMachine {
         }
     }
 
-    /// The quorums of the ledger.
+    /// Returns the ledger's ensemble size, write quorum and ack quorum.
     pub fn quorum(&self) -> Quorum {
         self.quorum
     }
 
-    /// Takes an entry and gives its id, unless the writer has failed.
+    /// Appends an entry and returns its id. Returns an error if the writer has failed.
     pub fn append(&mut self, payload: Bytes) -> Result<EntryId, WriterFailure> {
         self.append_parts(None, payload)
     }
 
-    /// As [`append`](Self::append), for an entry in two parts.
+    /// Appends an entry that consists of `prefix` followed by `payload`, like [`append`](Self::append).
     pub fn append_parts(&mut self, prefix: Option<Bytes>, payload: Bytes) -> Result<EntryId, WriterFailure> {
         let length = self.length + (prefix.as_ref().map_or(0, Bytes::len) + payload.len()) as u64;
         self.push(prefix, payload, length)
     }
 
-    /// As [`append`](Self::append), with the ledger's length up to and including the entry as its first writer told it.
+    /// Appends a recovered entry, like [`append`](Self::append). `length` is the ledger length up to and
+    /// including the entry, from the entry's original header.
     pub fn append_at(&mut self, payload: Bytes, length: u64) -> Result<EntryId, WriterFailure> {
         self.push(None, payload, length)
     }
@@ -189,7 +201,8 @@ impl WriterMachine {
         Ok(id)
     }
 
-    /// A bookie answered, or failed to. The shell must not report answers of a bookie that is no longer in the slot.
+    /// Records the outcome of an add on the bookie in `slot`. The caller must not report outcomes from a
+    /// bookie that has been replaced.
     pub fn on_added(&mut self, slot: usize, id: EntryId, outcome: AddOutcome) {
         if matches!(self.state, State::Failed(_)) {
             return;
@@ -200,16 +213,19 @@ impl WriterMachine {
             AddOutcome::Stored | AddOutcome::Failed => {}
         }
         if outcome == AddOutcome::Stored {
-            // The bookie works again: no reason to replace it any more.
+            // The bookie is working again, so it does not need to be replaced.
             self.suspects.remove(slot);
         } else {
             self.suspects.insert(slot);
         }
-        // Of a confirmed entry only the news about the bookie matters.
+        // If the entry is already confirmed, the outcome only affects whether the bookie is replaced.
         let unconfirmed = self.index_of(id).filter(|index| *index >= self.retained);
         if let Some(pending) = unconfirmed.and_then(|index| self.pending.get_mut(index)) {
             if outcome == AddOutcome::Stored {
-                assert!(self.quorum.keeps(id, slot), "only a bookie of an entry's write set acknowledges it");
+                assert!(
+                    self.quorum.keeps(id, slot),
+                    "only a bookie in an entry's write set may acknowledge the entry"
+                );
                 pending.acked.insert(slot);
                 pending.failed.remove(slot);
                 return self.complete();
@@ -222,17 +238,23 @@ impl WriterMachine {
         self.consider_change();
     }
 
-    /// The metadata names other bookies in `changed` now; entries not confirmed go to them again.
+    /// Completes an ensemble change after the new bookies for the `changed` slots are stored in the metadata.
+    /// Sends the pending entries to the new bookies.
     pub fn on_ensemble_changed(&mut self, changed: Slots) {
         let State::Changing { failed, news, .. } = self.state else { return };
-        assert_eq!(failed.union(changed), failed, "entries were confirmed by the slots that were to stay");
+        assert_eq!(
+            failed.union(changed),
+            failed,
+            "an ensemble change must replace only the requested slots, because the others may have \
+             confirmed entries"
+        );
         self.state = State::Open;
         for slot in changed.iter() {
             self.suspects.remove(slot);
         }
         for pending in &mut self.pending {
             for slot in changed.iter().filter(|slot| self.quorum.keeps(pending.entry.id, *slot)) {
-                // What the old bookie stored does not count: a reader will ask the new one.
+                // The old bookie's acknowledgement is discarded, because readers will use the new bookie.
                 pending.acked.remove(slot);
                 pending.failed.remove(slot);
                 self.actions.push_back(Action::Send { slot, entry: pending.entry.clone() });
@@ -245,7 +267,8 @@ impl WriterMachine {
         self.consider_change();
     }
 
-    /// There is no bookie to replace any of the failed ones.
+    /// Ends an ensemble change that replaced no bookie. The writer fails if the change was required, unless
+    /// the set of bookies has changed in the meantime.
     pub fn on_no_replacement(&mut self) {
         if let State::Changing { required, news, .. } = self.state {
             if required && !news {
@@ -259,7 +282,7 @@ impl WriterMachine {
         }
     }
 
-    /// Bookies have come or gone: a replacement may exist now.
+    /// Notifies the writer that the set of available bookies has changed, so a replacement may now exist.
     pub fn on_bookies_changed(&mut self) {
         self.no_replacement = false;
         if let State::Changing { news, .. } = &mut self.state {
@@ -268,7 +291,8 @@ impl WriterMachine {
         self.consider_change();
     }
 
-    /// The bookie in `slot` answers, but far later than its peers: replace it if there is another one.
+    /// Reports that the bookie in `slot` is much slower than its peers. The writer replaces it if another
+    /// bookie is available.
     pub fn on_slow(&mut self, slot: usize) {
         if self.failure().is_none() {
             self.suspects.insert(slot);
@@ -276,47 +300,50 @@ impl WriterMachine {
         }
     }
 
-    /// The ledger's metadata says that it is no longer ours.
+    /// Fails the writer because the ledger's metadata shows that another client has taken over the ledger.
     pub fn on_taken_over(&mut self) {
         self.fail(WriterFailure::Fenced);
     }
 
-    /// The next thing to do.
+    /// Returns the next action that the caller must perform, if any.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// Every entry up to this one is acknowledged. Never goes back.
+    /// Returns the last add confirmed (LAC): every entry up to this one is acknowledged. The value never
+    /// decreases.
     pub fn last_add_confirmed(&self) -> Option<EntryId> {
         self.confirmed
     }
 
-    /// The last entry taken.
+    /// Returns the last add pushed (LAP): the id of the last appended entry, whether or not it is confirmed.
     pub fn last_add_pushed(&self) -> Option<EntryId> {
         self.next.prev()
     }
 
-    /// Payload bytes of the confirmed entries.
+    /// Returns the total payload bytes of the confirmed entries.
     pub fn confirmed_length(&self) -> u64 {
         self.confirmed_length
     }
 
-    /// Payload bytes of all entries taken.
+    /// Returns the total payload bytes of all appended entries.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Payload bytes that are kept: taken, and not confirmed or retained.
+    /// Returns the payload bytes held in memory: the unconfirmed entries, plus those retained during an
+    /// ensemble change.
     pub fn in_flight_bytes(&self) -> u64 {
         self.length - self.settled_length
     }
 
-    /// How many entries are kept.
+    /// Returns the number of entries held in memory: the unconfirmed entries, plus those retained during an
+    /// ensemble change.
     pub fn in_flight_entries(&self) -> usize {
         self.pending.len()
     }
 
-    /// Why the writer ended, if it has.
+    /// Returns the reason why the writer has failed, or `None` if it is still usable.
     pub fn failure(&self) -> Option<WriterFailure> {
         match self.state {
             State::Failed(failure) => Some(failure),
@@ -330,7 +357,8 @@ impl WriterMachine {
         (index < self.pending.len()).then_some(index)
     }
 
-    /// Confirms from the front, strictly in order.
+    /// Advances the last add confirmed, strictly in order, over the pending entries that have reached the ack
+    /// quorum.
     fn complete(&mut self) {
         let leaving = match self.state {
             State::Open => Slots::NONE,
@@ -344,7 +372,7 @@ impl WriterMachine {
             let id = first.entry.id;
             assert!(
                 self.confirmed.is_none_or(|confirmed| confirmed.next() == id),
-                "entries are confirmed in order"
+                "entries must be confirmed in order and without gaps"
             );
             self.confirmed = Some(id);
             self.confirmed_length = first.entry.length;
@@ -355,7 +383,7 @@ impl WriterMachine {
         }
     }
 
-    /// Nothing needs what was retained any more.
+    /// Drops the confirmed entries that were retained for an ensemble change.
     fn let_go(&mut self) {
         for gone in self.pending.drain(..std::mem::take(&mut self.retained)) {
             self.settled_length = gone.entry.length;
@@ -465,7 +493,8 @@ mod tests {
         assert_eq!(machine.append(Bytes::new()), Err(WriterFailure::OutOfReach));
     }
 
-    /// The slot stayed empty, or the ledger ended, until bookies came or went again.
+    /// Regression test: if a bookie registered during an ensemble change, the slot stayed unfilled or the
+    /// writer failed, until the set of bookies changed again.
     #[test]
     fn a_bookie_that_comes_while_a_replacement_is_looked_for_is_asked_for_next() {
         let asked = |machine: &mut WriterMachine| {
@@ -480,7 +509,7 @@ mod tests {
             }
             assert!(asked(&mut machine));
             machine.on_bookies_changed();
-            assert!(!asked(&mut machine), "one change at a time");
+            assert!(!asked(&mut machine), "only one ensemble change runs at a time");
             machine.on_no_replacement();
             assert_eq!(machine.failure(), None);
             assert!(asked(&mut machine));
@@ -500,7 +529,11 @@ mod tests {
             machine.on_added(1, id, AddOutcome::Stored);
         }
         assert_eq!(machine.last_add_confirmed(), Some(second));
-        assert_eq!(machine.in_flight_bytes(), 2, "the new segment has them, and so must its new bookie");
+        assert_eq!(
+            machine.in_flight_bytes(),
+            2,
+            "entries of the new segment are retained for its new bookie"
+        );
         let mut changed = Slots::NONE;
         changed.insert(2);
         machine.on_ensemble_changed(changed);
@@ -515,7 +548,8 @@ mod tests {
         machine.on_added(2, first, AddOutcome::Stored);
         machine.on_added(2, second, AddOutcome::Failed);
         machine.on_added(0, first, AddOutcome::Stored);
-        // One of the two that have it may be no bookie of the entry any more.
+        // One of the two bookies that stored the entry is being replaced, so its acknowledgement does not
+        // count.
         assert_eq!(machine.last_add_confirmed(), None);
         machine.on_no_replacement();
         assert_eq!(machine.last_add_confirmed(), Some(first));
@@ -533,7 +567,11 @@ mod tests {
         machine.on_ensemble_changed(changed);
         assert_eq!(sends(&mut machine), [(0, 0)]);
         machine.on_added(2, id, AddOutcome::Stored);
-        assert_eq!(machine.last_add_confirmed(), None, "slot 0 has another bookie now");
+        assert_eq!(
+            machine.last_add_confirmed(),
+            None,
+            "the bookie in slot 0 was replaced, so its acknowledgement does not count"
+        );
         machine.on_added(0, id, AddOutcome::Stored);
         assert_eq!(machine.last_add_confirmed(), Some(id));
     }
@@ -560,7 +598,7 @@ mod tests {
         sends(&mut machine);
         machine.on_slow(2);
         let Some(Action::ChangeEnsemble { failed, required: false, .. }) = machine.poll_action() else {
-            panic!("a change")
+            panic!("expected an ensemble change")
         };
         assert_eq!(failed.iter().collect::<Vec<_>>(), [2]);
         machine.on_no_replacement();
@@ -591,13 +629,13 @@ mod tests {
         let (first, second) = (append(&mut machine), append(&mut machine));
         machine.on_added(0, first, AddOutcome::Failed);
         machine.on_added(1, first, AddOutcome::Failed);
-        // Both bookies work again, but will not get the first entry again.
+        // Both bookies work again, but the first entry is not resent to them.
         machine.on_added(0, second, AddOutcome::Stored);
         machine.on_added(1, second, AddOutcome::Stored);
         sends(&mut machine);
         machine.on_no_replacement();
         let Some(Action::ChangeEnsemble { failed, required: true, .. }) = machine.poll_action() else {
-            panic!("a change")
+            panic!("expected an ensemble change")
         };
         machine.on_ensemble_changed(failed);
         assert_eq!(sends(&mut machine), [(0, 0), (1, 0), (0, 1), (1, 1)]);

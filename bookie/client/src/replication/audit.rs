@@ -1,72 +1,78 @@
-//! Decides when the auditor checks all ledgers, and for which bookies: a plain state machine over time.
+//! Decides when the auditor scans all ledgers and which bookies count as lost. This is a sans-IO state
+//! machine.
 //!
 //! ```text
-//!  unheard of ──named by a ledger, or once registered──▶ known ──not registered──▶ away since t ──t + delay──▶ lost
-//!                                                          ▲                            │                       │
-//!                                                          └────────registered──────────┴──────registered───────┘
+//!  unknown ──registered, or in an ensemble──▶ known ──not registered──▶ unavailable since t ──t + delay──▶ lost
+//!                                               ▲                              │                            │
+//!                                               └──────────registered──────────┴─────────registered─────────┘
 //! ```
 //!
-//! A bookie that is to be drained counts as lost at once. BookKeeper waives the delay when several bookies
-//! vanish together. This does not: a rack that loses its power for a minute must not cause a copy of all it
-//! holds.
+//! A bookie that is being drained counts as lost immediately. BookKeeper skips the delay when several bookies
+//! disappear together. This auditor does not, because a one-minute power failure in a rack must not cause all
+//! its data to be copied.
 
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// When to look.
+/// The settings that determine when the auditor scans the ledgers.
 #[derive(Clone, Copy, Debug)]
 pub struct AuditSettings {
-    /// How long a bookie may be away before its copies count as lost.
+    /// Time for which a bookie may be unavailable before its replicas count as lost.
     pub delay: Duration,
-    /// Between two checks of all ledgers when nothing has happened.
+    /// Interval between periodic scans of all ledgers.
     pub interval: Duration,
-    /// After a look that failed, or that came to new marks; of the latter each pause is twice the one before.
+    /// Delay before a failed scan is retried. It is also the initial backoff, doubling each time, before a
+    /// scan that marked new ledgers is repeated.
     pub retry: Duration,
 }
 
-/// Look through all ledgers, and mark those that name one of these bookies. May be empty: then the look only tells which
-/// bookies ledgers name.
+/// A request to scan all ledgers and mark those that use a missing bookie as under-replicated. If no bookie
+/// is missing, the scan only collects the bookies that ledgers use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
-    /// Bookies whose copies are lost, or are to be handed over.
+    /// The bookies that are lost or being drained.
     pub missing: BTreeSet<BookieId>,
-    /// Those of them that no look has been about since they are: a mark from before says nothing of it.
+    /// The missing bookies that no scan has covered since they went missing. Existing marks for them are
+    /// outdated and must be rewritten.
     pub fresh: BTreeSet<BookieId>,
 }
 
-/// What a look through all ledgers has come to.
+/// The result of an auditor's scan of all ledgers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Every bookie that some ledger names.
+    /// Every bookie that appears in an ensemble of any ledger.
     pub named: BTreeSet<BookieId>,
-    /// Some ledger was marked that was not, or for a bookie for which it was not.
+    /// Whether the scan marked a new ledger, or added a bookie to an existing mark.
     pub news: bool,
 }
 
-/// The auditor's knowledge of bookies.
+/// A state machine that tracks unavailable bookies and schedules the auditor's scans.
 #[derive(Clone, Debug)]
 pub struct AuditMachine {
     settings: AuditSettings,
     registered: BTreeSet<BookieId>,
     draining: BTreeSet<BookieId>,
-    /// Every known bookie that is not registered, and since when. Bounded by the bookies that ledgers name.
+    /// Each known bookie that is not registered, with the time at which it disappeared. The map is bounded by
+    /// the bookies that ledgers use.
     away: BTreeMap<BookieId, Duration>,
-    /// Those that a look was about, since they are missing.
+    /// The missing bookies that at least one scan has covered since they went missing.
     seen: BTreeSet<BookieId>,
-    /// Those that a look was about which found nothing more: not looked for again before the interval is over.
+    /// The missing bookies for which a scan found nothing new to mark. They trigger no further scan before
+    /// the periodic one.
     audited: BTreeSet<BookieId>,
     next_look: Duration,
-    /// Looks in a row that came to new marks.
+    /// Number of consecutive scans that marked new ledgers. It determines the backoff.
     newsworthy: u32,
-    /// For those that were seen and are not audited there is no look before this.
+    /// The earliest time of the follow-up scan for bookies that are in `seen` but not in `audited`.
     repeat_at: Duration,
-    /// A failed look is not repeated before this.
+    /// The earliest time at which a failed scan is retried.
     not_before: Duration,
 }
 
 impl AuditMachine {
-    /// An auditor that has just been elected: its first look comes at once, and nothing is lost yet.
+    /// Creates the state for a newly elected auditor. The first scan is due immediately, and no bookie counts
+    /// as lost yet.
     pub fn new(now: Duration, settings: AuditSettings) -> Self {
         Self {
             settings,
@@ -82,25 +88,26 @@ impl AuditMachine {
         }
     }
 
-    /// Another delay from now on, also for those that are away already.
+    /// Changes the delay after which a bookie counts as lost. The new delay also applies to bookies that are
+    /// already unavailable.
     pub fn on_delay(&mut self, delay: Duration) {
         self.settings.delay = delay;
     }
 
-    /// The bookies that are registered now, writable or not.
+    /// Updates the set of registered bookies, both writable and read-only.
     pub fn on_registered(&mut self, now: Duration, registered: BTreeSet<BookieId>) {
         for gone in self.registered.difference(&registered) {
             self.away.entry(gone.clone()).or_insert(now);
         }
         self.away.retain(|bookie, _| !registered.contains(bookie));
-        // A bookie that was lost, came back and is lost again needs another check.
+        // A bookie that was lost, returned and is lost again needs a new scan.
         for known in [&mut self.seen, &mut self.audited] {
             known.retain(|bookie| !registered.contains(bookie) || self.draining.contains(bookie));
         }
         self.registered = registered;
     }
 
-    /// The bookies that operators want emptied.
+    /// Updates the set of bookies that operators have asked to drain.
     pub fn on_draining(&mut self, draining: BTreeSet<BookieId>) {
         for bookie in self.draining.difference(&draining) {
             self.seen.remove(bookie);
@@ -109,7 +116,8 @@ impl AuditMachine {
         self.draining = draining;
     }
 
-    /// What to do now, if anything; its end must be told by [`on_audited`](Self::on_audited).
+    /// Returns the scan that is due at `now`, if any. The caller must report its result with
+    /// [`on_audited`](Self::on_audited).
     pub fn poll(&mut self, now: Duration) -> Option<Audit> {
         if now < self.not_before {
             return None;
@@ -121,7 +129,7 @@ impl AuditMachine {
         is_due.then_some(Audit { missing, fresh })
     }
 
-    /// When to poll again, unless something happens before.
+    /// Returns the time at which to poll again if no event arrives earlier.
     pub fn next_wake(&self) -> Duration {
         let away = self
             .away
@@ -131,15 +139,16 @@ impl AuditMachine {
         away.chain(draining).fold(self.next_look, Duration::min).max(self.not_before)
     }
 
-    /// From when on a missing bookie calls for a look; `None`: it has had its looks.
+    /// Returns the earliest time at which a missing bookie triggers a scan, or `None` if it has been fully
+    /// audited.
     fn due(&self, bookie: &BookieId) -> Option<Duration> {
         let waits = if self.seen.contains(bookie) { self.repeat_at } else { Duration::ZERO };
         (!self.audited.contains(bookie)).then_some(waits)
     }
 
-    /// A look has ended. `found`: what it came to, or `None` when it failed. One that came to new marks is repeated after a
-    /// pause: ledgers that it had passed may have come to name the same bookies meanwhile, by writers and workers that did
-    /// not know yet.
+    /// Records the result of a scan; `found` is `None` if the scan failed. A scan that marked new ledgers is
+    /// repeated after a backoff, because writers and workers that were unaware of the loss may have added the
+    /// same bookies to ledgers that were already scanned.
     pub fn on_audited(&mut self, now: Duration, audit: &Audit, found: Option<Found>) {
         let Some(Found { named, news }) = found else {
             self.not_before = now + self.settings.retry;
@@ -151,7 +160,7 @@ impl AuditMachine {
             self.newsworthy = 0;
         }
         if news {
-            // A bookie that is to be emptied may be given new ledgers all the time.
+            // The backoff is needed because a draining bookie may keep receiving new ledgers.
             let pause = self.settings.retry.saturating_mul(1 << self.newsworthy.min(16));
             self.newsworthy += 1;
             self.repeat_at = now + pause.min(self.settings.interval);
@@ -162,14 +171,14 @@ impl AuditMachine {
         for bookie in named.difference(&self.registered) {
             self.away.entry(bookie.clone()).or_insert(now);
         }
-        // A bookie that no ledger names has nothing to lose.
+        // A bookie that no ledger uses holds no replicas, so it is not tracked.
         self.away.retain(|bookie, _| named.contains(bookie));
         for known in [&mut self.seen, &mut self.audited] {
             known.retain(|bookie| self.away.contains_key(bookie) || self.draining.contains(bookie));
         }
     }
 
-    /// How many known bookies are not registered.
+    /// Returns the number of known bookies that are not registered.
     pub fn away(&self) -> usize {
         self.away.len()
     }
@@ -199,12 +208,12 @@ mod tests {
         Some(Found { named: ids(names), news: false })
     }
 
-    /// An auditor at time 0 that has seen these bookies, all named by ledgers.
+    /// Returns an auditor at time 0 for which the given bookies are registered and used by ledgers.
     fn settled(names: &str) -> AuditMachine {
         let settings = AuditSettings { delay: DELAY, interval: INTERVAL, retry: at(5) };
         let mut machine = AuditMachine::new(at(0), settings);
         machine.on_registered(at(0), ids(names));
-        let census = machine.poll(at(0)).expect("the first look");
+        let census = machine.poll(at(0)).expect("the first scan is due");
         assert_eq!(census.missing, ids(""));
         machine.on_audited(at(0), &census, found(names));
         assert_eq!(machine.poll(at(0)), None);
@@ -220,8 +229,8 @@ mod tests {
         assert_eq!(audit.missing, ids("b"));
         machine.on_audited(at(311), &audit, found("a b c"));
         assert_eq!((machine.poll(at(400)), machine.next_wake()), (None, at(311) + INTERVAL));
-        let again = machine.poll(at(311) + INTERVAL).expect("the regular look");
-        assert_eq!(again.missing, ids("b"), "ledgers that named it since are found too");
+        let again = machine.poll(at(311) + INTERVAL).expect("the periodic scan is due");
+        assert_eq!(again.missing, ids("b"), "the periodic scan also covers the lost bookie");
     }
 
     #[test]
@@ -231,7 +240,7 @@ mod tests {
         machine.on_registered(at(200), ids("a b"));
         assert_eq!(machine.poll(at(400)), None);
         machine.on_registered(at(500), ids("a"));
-        assert_eq!(machine.poll(at(799)), None, "the time away before does not count");
+        assert_eq!(machine.poll(at(799)), None, "the earlier outage does not count toward the delay");
         assert!(machine.poll(at(800)).is_some());
     }
 
@@ -239,7 +248,7 @@ mod tests {
     fn one_that_was_never_seen_is_lost_when_ledgers_name_it() {
         let mut machine = settled("a b");
         machine.on_registered(at(1), ids("a b c"));
-        let census = machine.poll(INTERVAL).expect("the regular look");
+        let census = machine.poll(INTERVAL).expect("the periodic scan is due");
         machine.on_audited(INTERVAL, &census, found("a b x"));
         assert_eq!(machine.next_wake(), INTERVAL + DELAY);
         assert_eq!(machine.poll(INTERVAL + DELAY).expect("lost").missing, ids("x"));
@@ -251,7 +260,7 @@ mod tests {
         machine.on_registered(at(10), ids("a"));
         let audit = machine.poll(at(310)).expect("lost");
         machine.on_audited(at(310), &audit, found("a"));
-        assert_eq!(machine.poll(at(310) + INTERVAL).expect("the regular look").missing, ids(""));
+        assert_eq!(machine.poll(at(310) + INTERVAL).expect("the periodic scan is due").missing, ids(""));
     }
 
     #[test]
@@ -272,15 +281,15 @@ mod tests {
         machine.on_audited(at(311), &audit, Some(Found { named: ids("a b"), news: true }));
         assert_eq!((machine.poll(at(312)), machine.next_wake()), (None, at(316)));
         assert_eq!((&audit.missing, &audit.fresh), (&ids("b"), &ids("b")));
-        let again = machine.poll(at(316)).expect("once more");
+        let again = machine.poll(at(316)).expect("the follow-up scan is due");
         assert_eq!((&again.missing, &again.fresh), (&ids("b"), &ids("")));
         machine.on_audited(at(317), &again, Some(Found { named: ids("a b"), news: true }));
-        assert_eq!(machine.next_wake(), at(327), "each pause is twice the one before");
+        assert_eq!(machine.next_wake(), at(327), "the backoff doubles each time");
         let mut other = machine.clone();
         other.on_draining(ids("a"));
-        assert_eq!(other.next_wake(), at(0), "another one does not wait for that");
-        assert_eq!(other.poll(at(318)).expect("at once").fresh, ids("a"));
-        let again = machine.poll(at(327)).expect("once more");
+        assert_eq!(other.next_wake(), at(0), "the backoff does not apply to another missing bookie");
+        assert_eq!(other.poll(at(318)).expect("a scan is due immediately").fresh, ids("a"));
+        let again = machine.poll(at(327)).expect("the follow-up scan is due");
         machine.on_audited(at(328), &again, found("a b"));
         assert_eq!((machine.poll(at(400)), machine.next_wake()), (None, at(328) + INTERVAL));
     }
@@ -290,13 +299,13 @@ mod tests {
         let mut machine = settled("a b");
         machine.on_draining(ids("b"));
         assert_eq!(machine.next_wake(), at(0));
-        let audit = machine.poll(at(1)).expect("at once");
+        let audit = machine.poll(at(1)).expect("a scan is due immediately");
         assert_eq!(audit.missing, ids("b"));
         machine.on_audited(at(1), &audit, found("a b"));
         machine.on_registered(at(2), ids("a b"));
         assert_eq!(machine.poll(at(3)), None);
         machine.on_draining(ids(""));
         machine.on_draining(ids("b"));
-        assert!(machine.poll(at(4)).is_some(), "asked for anew");
+        assert!(machine.poll(at(4)).is_some(), "a new drain request triggers a new scan");
     }
 }

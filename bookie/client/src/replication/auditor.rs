@@ -1,7 +1,8 @@
-//! The auditor: one elected process of the cluster, which marks the ledgers of lost bookies.
+//! Runs the auditor: the one elected process in the cluster that marks the ledgers of lost bookies as
+//! under-replicated.
 //!
-//! It uses the election key of Apache's auditors over etcd, so that there is one auditor even in a mixed
-//! cluster. Two at once would do no harm: marks are merged.
+//! It uses the same etcd election key as Apache's auditors, so a mixed cluster also has one auditor. Two
+//! concurrent auditors would be harmless, because marks are merged.
 
 use super::audit::{Audit, AuditMachine, AuditSettings, Found};
 use super::drain;
@@ -18,14 +19,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A follower looks at the election at least so often.
+/// Maximum interval at which a process that is not the auditor retries the election.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(30);
-/// The auditor looks at registrations, wishes and settings at least so often.
+/// Maximum interval at which the auditor checks bookie registrations, drain requests and cluster settings.
 const LOOK_INTERVAL: Duration = Duration::from_secs(30);
-/// After the metadata store failed.
+/// Delay before a retry after a metadata store error.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A candidate for the auditor role. While elected, it marks the ledgers of lost or draining bookies as
+/// under-replicated.
 pub(crate) struct Auditor {
     pub(crate) client: Client,
     pub(crate) queue: Queue,
@@ -36,19 +38,19 @@ pub(crate) struct Auditor {
 }
 
 impl Auditor {
-    /// Stands for election, and audits while elected, until cancelled.
+    /// Takes part in the auditor election, and audits while elected. Runs until cancelled.
     pub(crate) async fn run(&mut self) {
         loop {
             let mut watch = self.store().watch(&leader_path());
             let lease = self.session.lease().await;
             match self.stand(lease).await {
                 Ok(true) => {
-                    tracing::info!(bookie = %self.me, "elected auditor");
+                    tracing::info!(bookie = %self.me, "this bookie was elected as the auditor");
                     self.metrics.is_auditor.set(1);
                     let session = &self.session;
                     tokio::select! {
                         () = self.audit() => {}
-                        () = session.lost() => tracing::warn!("the auditor's lease was lost"),
+                        () = session.lost() => tracing::warn!("the auditor's lease expired; stopping the audit and rejoining the election"),
                     }
                     self.metrics.is_auditor.set(0);
                     self.metrics.under_replicated.set(0);
@@ -60,7 +62,7 @@ impl Auditor {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot stand for auditor");
+                    tracing::warn!(%error, "could not take part in the auditor election; retrying");
                     self.sleep(RETRY).await;
                 }
             }
@@ -79,7 +81,7 @@ impl Auditor {
         self.client.env().clock.sleep(duration)
     }
 
-    /// Whether this process is the auditor now.
+    /// Tries to acquire the election key, and returns whether this process is now the auditor.
     async fn stand(&self, lease: LeaseId) -> Result<bool, MetadataError> {
         let (key, name) = (leader_path(), format!("\"{}\"", self.me));
         match self.store().put_ephemeral(&key, name.clone().into(), Expect::Missing, lease).await {
@@ -91,7 +93,8 @@ impl Auditor {
         if value.lease == Some(lease) {
             return Ok(true);
         }
-        // Left by an earlier run of this process: the name is unique.
+        // Bookie ids are unique, so a key with this id was left by an earlier run of this bookie and can be
+        // replaced.
         if value.bytes == name.as_bytes() {
             match self.store().delete(&key, Expect::Version(value.version)).await {
                 Ok(()) | Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {}
@@ -121,7 +124,7 @@ impl Auditor {
                 Ok(Stepped::Looked) => machine.next_wake().saturating_sub(self.now()).min(LOOK_INTERVAL),
                 Ok(Stepped::Disabled) => LOOK_INTERVAL,
                 Err(error) => {
-                    tracing::warn!(%error, "the audit cannot go on now");
+                    tracing::warn!(%error, "could not audit the ledgers; retrying");
                     RETRY
                 }
             };
@@ -142,7 +145,7 @@ impl Auditor {
         }
         let Some(audit) = machine.poll(self.now()) else { return Ok(Stepped::Looked) };
         if !audit.missing.is_empty() {
-            tracing::warn!(bookies = ?audit.missing, "marking the ledgers of bookies that are lost or to be emptied");
+            tracing::warn!(bookies = ?audit.missing, "bookies are lost or being drained; marking their ledgers as under-replicated");
         }
         let looked = self.look(&audit).await;
         self.metrics.audits.add(1);
@@ -158,7 +161,7 @@ impl Auditor {
         }
     }
 
-    /// Looks through all ledgers and marks those that need it.
+    /// Scans all ledgers, and marks those that use a missing bookie as under-replicated.
     async fn look(&self, audit: &Audit) -> Result<Found, MetadataError> {
         let mut walk = Walk::new(self.store().clone(), self.client.env().clock.clone());
         let (mut named, mut news, mut unreadable) = (BTreeSet::new(), false, 0);
@@ -188,10 +191,10 @@ impl Auditor {
     }
 }
 
-/// What one step of the audit came to.
+/// The outcome of one iteration of the auditor's loop.
 enum Stepped {
-    /// What was due has been done.
+    /// The scan that was due, if any, has been completed.
     Looked,
-    /// An operator has stopped all re-replication: what is due waits.
+    /// An operator has disabled re-replication, so no scan was run.
     Disabled,
 }

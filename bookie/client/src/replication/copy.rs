@@ -1,6 +1,7 @@
-//! Copies entries to a bookie that lacks them. Digests are checked, bodies stay as they are.
+//! Copies entries to a bookie that is missing them. Each entry's digest is verified, and its body is copied
+//! unchanged.
 //!
-//! Every entry asked for was acknowledged: if no bookie gives it, that is an error.
+//! Only acknowledged entries are copied, so it is an error if no bookie returns one.
 
 use super::metrics::Metrics;
 use crate::client::Client;
@@ -18,46 +19,48 @@ use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-/// Flags of copies: a fenced ledger takes them, and they come after the requests of clients.
+/// The flags for re-replication adds. A fenced ledger accepts them, and they have normal priority.
 const FLAGS: Flags = Flags { fencing: false, recovery_add: true, high_priority: false };
-/// Entries under way at once.
+/// Maximum number of entries that are copied concurrently.
 const WINDOW_ENTRIES_MAX: usize = 64;
-/// Bytes under way at once, as far as the ledger's average tells.
+/// Maximum number of bytes that are copied concurrently, estimated from the ledger's average entry size.
 const WINDOW_BYTES: u64 = 4 << 20;
 
-/// Why copying stopped. What was copied until then stays.
+/// An error that stopped the copying of entries. Entries that were already copied remain on the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CopyError {
-    /// No bookie gave the entry. It may be on one that is away.
+    /// No bookie returned the entry. An unavailable bookie may still have it.
     #[error("entry {entry} cannot be read from any bookie: {reason}")]
     Unreadable {
-        /// The entry.
+        /// The entry that could not be read.
         entry: EntryId,
-        /// What the bookies said.
+        /// The error from each bookie that was tried.
         reason: String,
     },
-    /// The bookie that lacks entries did not take one.
-    #[error("bookie {bookie} does not take entry {entry}: {outcome:?}")]
+    /// The target bookie did not store an entry.
+    #[error("bookie {bookie} did not store entry {entry}: {outcome:?}")]
     NotTaken {
-        /// The bookie.
+        /// The target bookie.
         bookie: BookieId,
-        /// The entry.
+        /// The entry that was not stored.
         entry: EntryId,
-        /// What became of it.
+        /// The outcome of the failed add.
         outcome: AddOutcome,
     },
 }
 
-/// Which bookies an entry is read from.
+/// The bookies that an entry may be read from during re-replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Not from the target, which lacks it.
+    /// Read only from bookies other than the target, which is known to be missing the entry.
     Others,
-    /// From the target last: it does not tell what it holds, and what it has need not be copied.
+    /// Also read from the target, as a last resort. The target cannot list its entries, so it may already
+    /// have this one.
     TargetLast,
 }
 
-/// A ledger whose entries are copied. Its record must not be older than the decision what to copy.
+/// A copier for the entries of one ledger. Its metadata must be at least as recent as the metadata that was
+/// used to decide what to copy.
 pub(crate) struct Copying<'a> {
     pub(crate) client: &'a Client,
     pub(crate) metrics: &'a Metrics,
@@ -81,7 +84,7 @@ impl<'a> Copying<'a> {
     ) -> Self {
         let average_bytes = match record.state {
             LedgerState::Closed { last_entry: Some(last), length } => length / (last.0 + 1),
-            // Not known: as if each were large.
+            // The average entry size of this ledger is unknown, so large entries are assumed.
             _ => WINDOW_BYTES / 8,
         };
         let (digest, key) = (Digest::new(record.digest, &record.password), master_key(&record.password));
@@ -89,9 +92,9 @@ impl<'a> Copying<'a> {
         Self { client, metrics, limiter, source, ledger, quorum, digest, key, average_bytes }
     }
 
-    /// Makes every one of `entries`, which are of one segment with this ensemble, durable on `to`. Bookies in `last_resort`
-    /// are asked only when no other gives an entry. When this returns without an error, all of them are. Cancelled, some may
-    /// have been copied, which does no harm.
+    /// Copies `entries` durably to the bookie `to`, and returns how many were copied. All entries must belong
+    /// to the segment with this `ensemble`. Bookies in `last_resort` are read only if no other bookie returns
+    /// an entry. Cancelling may leave some entries copied, which is harmless.
     pub(crate) async fn copy(
         &self,
         entries: impl Iterator<Item = EntryId>,
@@ -120,7 +123,8 @@ impl<'a> Copying<'a> {
         Ok(copied)
     }
 
-    /// The body of an entry, as header and payload, from the first bookie that gives it.
+    /// Reads an entry from the first bookie that returns a valid replica, and returns its encoded header and
+    /// its payload.
     async fn read(
         &self,
         entry: EntryId,
@@ -131,7 +135,8 @@ impl<'a> Copying<'a> {
         let holders = self.quorum.write_set(entry).map(|slot| &ensemble[slot]);
         let mut sources: Vec<&BookieId> =
             holders.filter(|bookie| *bookie != to || self.source == Source::TargetLast).collect();
-        // Different entries begin at different bookies; `false` sorts first.
+        // The stable sort moves last-resort bookies and the target to the end. The others stay in write-set
+        // order, which spreads the reads over the bookies.
         sources.sort_by_key(|bookie| (*bookie == to, last_resort.contains(bookie)));
         let mut reasons = String::new();
         for bookie in sources {
@@ -149,7 +154,7 @@ impl<'a> Copying<'a> {
                     }
                 }
                 Some((code, _)) => format!("{code:?}"),
-                None => "no answer".to_owned(),
+                None => "no response".to_owned(),
             };
             reasons.push_str(&format!("{bookie}: {said}; "));
         }
@@ -187,7 +192,7 @@ impl<'a> Copying<'a> {
         match refused {
             Some(error) => Err(error),
             None => {
-                assert_eq!(left, 0, "every add has its outcome");
+                assert_eq!(left, 0, "a copy may succeed only if the target stored every entry");
                 Ok(())
             }
         }

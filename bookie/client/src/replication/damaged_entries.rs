@@ -1,8 +1,8 @@
-//! Replaces entries that this bookie has found damaged by good copies from its peers. Runs in the bookie's
+//! Repairs the corrupt entries of this bookie by copying valid replicas from its peers. Runs in the bookie's
 //! process.
 //!
-//! The ledger's record does not change, and the ledger may be open: the bookie held the entry before, and a
-//! copy with the right digest is that entry.
+//! The ledger's metadata does not change, and the ledger may be open. This is safe because the bookie stored
+//! the entry before, and a replica with a valid digest is identical to it.
 
 use super::copy::{CopyError, Copying};
 use super::metrics::Metrics;
@@ -16,17 +16,17 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks at what is damaged.
+/// Interval between checks for corrupt entries.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// Entries tried in vain, and told of, between two looks.
+/// Maximum number of failed repairs in one round, which also bounds the warnings that a round logs.
 const FAILURES_MAX: usize = 20;
 
-/// The entries that a bookie has found damaged and remembers. The number differs for each copy: the
-/// replacement may be found damaged in its turn.
+/// A callback that lists a bookie's known corrupt entries as (ledger, entry, copy id). The copy id differs
+/// for each stored copy, so that a replacement that also becomes corrupt is repaired again.
 pub type Damaged = Box<dyn Fn() -> Vec<(LedgerId, EntryId, u64)> + Send + Sync>;
 
-/// See the module.
+/// The task that replaces this bookie's corrupt entries with valid replicas from other bookies.
 pub(crate) struct DamageRepair {
     pub(crate) client: Client,
     pub(crate) me: BookieId,
@@ -36,15 +36,15 @@ pub(crate) struct DamageRepair {
 }
 
 impl DamageRepair {
-    /// Looks again and again, until cancelled.
+    /// Repairs corrupt entries periodically until cancelled.
     pub(crate) async fn run(&self) {
-        // Bounded by what the bookie remembers.
+        // This set is bounded by the bookie's list of corrupt entries.
         let mut mended = HashSet::new();
         loop {
             let damaged: HashSet<_> = (self.damaged)().into_iter().collect();
             mended.retain(|entry| damaged.contains(entry));
             let mut left: Vec<_> = damaged.into_iter().filter(|entry| !mended.contains(entry)).collect();
-            // In random order, so that entries without a good copy do not hold up the others.
+            // The order is random, so that entries without a valid replica do not block the others.
             self.client.env().random.shuffle(&mut left);
             let mut failures = 0;
             for (ledger, entry, copy) in left {
@@ -55,7 +55,7 @@ impl DamageRepair {
                     Ok(()) => drop(mended.insert((ledger, entry, copy))),
                     Err(error) => {
                         failures += 1;
-                        tracing::warn!(%ledger, %entry, %error, "a damaged entry has no good copy yet; trying again");
+                        tracing::warn!(%ledger, %entry, %error, "could not repair a corrupt entry from another replica; retrying later");
                     }
                 }
             }
@@ -70,14 +70,14 @@ impl DamageRepair {
             Err(error) => return Err(error.into()),
         };
         let (quorum, ensemble) = (quorum_of(ledger, &record)?, record.ensemble_of(entry));
-        // Others hold it now.
+        // The entry needs no repair if re-replication has moved it to other bookies.
         if !quorum.write_set(entry).any(|slot| ensemble[slot] == self.me) {
             return Ok(());
         }
         let copying = Copying::new(&self.client, &self.metrics, &self.limiter, ledger, quorum, &record);
         copying.copy(std::iter::once(entry), ensemble, &[], &self.me).await?;
         self.metrics.entries_mended.add(1);
-        tracing::info!(%ledger, %entry, "a damaged entry has a good copy again");
+        tracing::info!(%ledger, %entry, "repaired a corrupt entry from another replica");
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Drains bookies. The request of an operator is a record in the metadata store, on which the bookie, the
-//! auditor and the workers act. It stays until it is cancelled.
+//! Drains bookies before they are decommissioned. A drain request is a record in the metadata store, which
+//! the bookie, the auditor and the workers act on. The request stays until it is cancelled.
 
 use super::names::{self, NameError, UnknownBookie};
 use super::readmission;
@@ -12,15 +12,17 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerState;
 use std::collections::BTreeSet;
 
-/// Ledgers shown of those that are left.
+/// Maximum number of remaining ledgers that a progress report lists.
 const EXAMPLES: usize = 10;
 
-/// Asks for a bookie to be emptied: it turns read-only, and its copies are made elsewhere. Idempotent.
+/// Requests that a bookie be drained: it becomes read-only, and its replicas are copied to other bookies.
+/// Idempotent.
 pub async fn request(store: &SharedMetadata, bookie: &BookieId) -> Result<(), MetadataError> {
     store.put(&layout::draining(bookie), bytes::Bytes::new(), Expect::Any).await.map(drop)
 }
 
-/// Takes the wish back. What has been copied stays where it is. Idempotent.
+/// Cancels the request to drain a bookie. Replicas that were already moved stay on their new bookies.
+/// Idempotent.
 pub async fn cancel(store: &SharedMetadata, bookie: &BookieId) -> Result<(), MetadataError> {
     match store.delete(&layout::draining(bookie), Expect::Any).await {
         Err(MetadataError::NotFound { .. }) => Ok(()),
@@ -28,7 +30,7 @@ pub async fn cancel(store: &SharedMetadata, bookie: &BookieId) -> Result<(), Met
     }
 }
 
-/// The bookies to be emptied.
+/// Returns the bookies that have a drain request.
 pub async fn draining(store: &SharedMetadata) -> Result<BTreeSet<BookieId>, MetadataError> {
     let names = store.children(layout::DRAINING).await?;
     Ok(names.iter().filter_map(|name| BookieId::new(name).ok()).collect())
@@ -37,29 +39,30 @@ pub async fn draining(store: &SharedMetadata) -> Result<BTreeSet<BookieId>, Meta
 /// The progress of draining a bookie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Ledgers that still name the bookie.
+    /// Number of ledgers that still have the bookie in an ensemble.
     pub ledgers: u64,
-    /// Those of them that are not closed and name it in their last segment: they wait for their writers, or for a recovery.
+    /// Number of unclosed ledgers that have the bookie in their last ensemble. They wait for an ensemble
+    /// change by their writer, or for a recovery.
     pub open: u64,
-    /// Ledger records that could not be understood: whether they name the bookie is not known.
+    /// Number of ledgers whose metadata could not be decoded. They may or may not use the bookie.
     pub unreadable: u64,
-    /// Some of the ledgers, lowest ids first.
+    /// A sample of the ledgers that still use the bookie, lowest ids first.
     pub examples: Vec<LedgerId>,
 }
 
 impl Progress {
-    /// Whether no ledger needs the bookie any more.
+    /// Returns whether the drain is complete, so that no ledger needs the bookie.
     pub fn is_done(&self) -> bool {
         self.left() == 0
     }
 
-    /// Ledgers that need the bookie, or may.
+    /// Returns the number of ledgers that use the bookie or whose metadata is unreadable.
     pub fn left(&self) -> u64 {
         self.ledgers + self.unreadable
     }
 }
 
-/// Looks through all ledgers for those that name a bookie.
+/// Scans all ledgers and counts those that still use the bookie.
 pub async fn progress(
     store: &SharedMetadata,
     clock: &SharedClock,
@@ -85,29 +88,29 @@ pub async fn progress(
     Ok(progress)
 }
 
-/// Why a bookie is not forgotten.
+/// An error from removing a bookie's identity with [`forget`].
 #[derive(Debug, thiserror::Error)]
 pub enum ForgetError {
-    /// There is no such bookie.
+    /// The cluster has no bookie with this id.
     #[error(transparent)]
     Unknown(#[from] UnknownBookie),
-    /// It still serves.
-    #[error("bookie {0} is registered, or was meanwhile: stop it first")]
+    /// The bookie is still running.
+    #[error("bookie {0} is registered, or registered again during the check; stop it first")]
     Registered(BookieId),
-    /// It holds copies that are recorded nowhere else.
-    #[error("{} ledgers still name bookie {bookie}: wait until they are copied", .progress.left())]
+    /// Some ledgers still have replicas on the bookie.
+    #[error("{} ledgers still use bookie {bookie}; wait until they are re-replicated", .progress.left())]
     Needed {
-        /// The bookie.
+        /// The bookie that was to be removed.
         bookie: BookieId,
-        /// Which ledgers.
+        /// The ledgers that still use the bookie.
         progress: Progress,
     },
-    /// The store failed.
+    /// A request to the metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
-/// Removes the identity of a bookie that serves no more and that no ledger needs, so that its name may be used anew.
+/// Deletes the cookie of a stopped bookie that no ledger uses, so that its id can be reused.
 pub async fn forget(
     store: &SharedMetadata,
     clock: &SharedClock,
@@ -122,7 +125,8 @@ pub async fn forget(
     let cookie = layout::cookie(bookie);
     let known = match names::cookie(store, bookie).await {
         Ok(known) => Some(known),
-        // It was being forgotten when that was cut short.
+        // A drain request without a cookie means that an earlier call was interrupted, so this call finishes
+        // it.
         Err(NameError::Unknown(_)) if store.get(&layout::draining(bookie)).await?.is_some() => None,
         Err(NameError::Unknown(unknown)) => return Err(unknown.into()),
         Err(NameError::Metadata(error)) => return Err(error.into()),
@@ -131,7 +135,8 @@ pub async fn forget(
     if !progress.is_done() {
         return Err(ForgetError::Needed { bookie: bookie.clone(), progress });
     }
-    // To look through all ledgers takes minutes: it may have been started again since.
+    // Scanning all ledgers can take minutes, so the transaction checks again that the bookie has not been
+    // restarted.
     let unregistered = registrations.map(|key| Op::Check { key, expect: Expect::Missing });
     let removed = match known {
         Some(known) => Op::Delete { key: cookie, expect: Expect::Version(known.version) },

@@ -1,7 +1,7 @@
-//! The list of entries that a bookie holds of a ledger, and which ones it lacks.
+//! Decodes the list of a ledger's entries on one bookie, and finds the entries that are missing.
 //!
-//! BookKeeper's encoding: groups of equal runs of consecutive entries at equal distances. A malformed list is
-//! an error, never an empty one.
+//! In BookKeeper's encoding, each group describes equally long runs of consecutive entries that repeat with a
+//! fixed period. A malformed list is an error, never an empty list.
 
 use crate::protocol::quorum::Quorum;
 use bytes::{Buf, Bytes};
@@ -10,10 +10,10 @@ use magnetar_proto_base::ids::EntryId;
 const HEADER_BYTES: usize = 64;
 const GROUP_BYTES: usize = 24;
 
-/// The entries of one ledger at one bookie.
+/// The set of entries of one ledger that one bookie stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holdings {
-    /// Ascending, without overlap.
+    /// The groups of entry runs, in ascending order and without overlap.
     groups: Vec<Group>,
 }
 
@@ -22,47 +22,47 @@ struct Group {
     first_start: u64,
     last_start: u64,
     size: u64,
-    /// Not 0.
+    /// The distance between the starts of consecutive runs. It is never 0.
     period: u64,
 }
 
-/// The list makes no sense.
+/// The error when a bookie's encoded entry list is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a bookie's list of entries makes no sense: {0}")]
+#[error("the bookie's entry list is malformed: {0}")]
 pub struct MalformedList(&'static str);
 
 impl Holdings {
-    /// Reads a list.
+    /// Decodes and validates an entry list in BookKeeper's format.
     pub fn decode(mut list: Bytes) -> Result<Self, MalformedList> {
         if list.len() < HEADER_BYTES {
-            return Err(MalformedList("too short"));
+            return Err(MalformedList("it is shorter than its header"));
         }
         let (version, count) = (list.get_i32(), list.get_i32());
         if version != 0 {
-            return Err(MalformedList("an unknown version"));
+            return Err(MalformedList("its version is unknown"));
         }
         list.advance(HEADER_BYTES - 8);
         if usize::try_from(count).ok().and_then(|count| count.checked_mul(GROUP_BYTES)) != Some(list.len()) {
-            return Err(MalformedList("a wrong length"));
+            return Err(MalformedList("its length does not match its group count"));
         }
         let mut groups: Vec<Group> = Vec::new();
         while list.has_remaining() {
             let group = Group::decode(list.get_i64(), list.get_i64(), list.get_i32(), list.get_i32())?;
             if groups.last().is_some_and(|before| before.end() > group.first_start) {
-                return Err(MalformedList("groups that do not ascend"));
+                return Err(MalformedList("its groups are not in ascending order"));
             }
             groups.push(group);
         }
         Ok(Self { groups })
     }
 
-    /// Whether the entry is there.
+    /// Returns whether the bookie stores the entry.
     pub fn contains(&self, entry: EntryId) -> bool {
         let after = self.groups.partition_point(|group| group.first_start <= entry.0);
         after > 0 && self.groups[after - 1].contains(entry.0)
     }
 
-    /// The entries from `first` to `last` that the slot must keep and that are not there.
+    /// Returns the entries from `first` to `last` that the bookie in `slot` should store but does not.
     pub fn missing(
         &self,
         quorum: Quorum,
@@ -77,17 +77,18 @@ impl Holdings {
 
 impl Group {
     fn decode(first_start: i64, last_start: i64, size: i32, period: i32) -> Result<Self, MalformedList> {
-        let positive = |number: i64| u64::try_from(number).map_err(|_| MalformedList("a negative number"));
+        let positive =
+            |number: i64| u64::try_from(number).map_err(|_| MalformedList("it contains a negative number"));
         let (first_start, last_start) = (positive(first_start)?, positive(last_start)?);
         let (size, period) = (positive(size.into())?, positive(period.into())?.max(1));
         let runs_fit = first_start == last_start || (period >= size && first_start < last_start);
         if size == 0 || !runs_fit {
-            return Err(MalformedList("a run without entries, or runs over each other"));
+            return Err(MalformedList("it contains empty or overlapping runs"));
         }
         Ok(Self { first_start, last_start, size, period })
     }
 
-    /// The first entry behind it.
+    /// Returns the first entry id after this group.
     fn end(&self) -> u64 {
         self.last_start + self.size
     }
@@ -125,7 +126,7 @@ mod tests {
     #[test]
     fn what_a_slot_lacks_is_told_by_its_share_of_the_entries() {
         let quorum = Quorum::new(3, 2, 2).expect("valid");
-        // Slot 0 keeps 0, 2, 3, 5, 6, 8, 9.
+        // Slot 0 should store entries 0, 2, 3, 5, 6, 8 and 9.
         let holdings = Holdings::decode(encoded(&[(2, 5, 2, 3)])).expect("a list");
         let missing: Vec<u64> =
             holdings.missing(quorum, 0, EntryId(0), EntryId(9)).map(|entry| entry.0).collect();

@@ -1,8 +1,9 @@
-//! The integrity check: compares from time to time which entries the bookie should hold with those it holds,
-//! and marks ledgers of which it lacks some. Runs in the bookie's process, and asks it over the network.
+//! Runs the periodic integrity check, which compares the entries that this bookie stores with those that it
+//! should store, and marks incomplete ledgers as under-replicated. The check runs in the bookie's process and
+//! queries the bookie over the network.
 //!
-//! Only settled entries are compared. One may still be on its way shortly after its segment has ended, so a
-//! missing entry is checked twice.
+//! Only segments with a known last entry are compared. An add can still be in flight shortly after its
+//! segment ends, so missing entries are checked twice.
 
 use super::holdings::Holdings;
 use super::metrics::Metrics;
@@ -21,28 +22,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between the two looks at what lacks: longer than a writer waits for a bookie's answer.
+/// Delay before missing entries are checked again. It is longer than a writer's timeout for a bookie's
+/// response.
 const SETTLE: Duration = Duration::from_secs(15);
-/// Between the questions about two ledgers: at most fifty a second.
+/// Delay between the checks of two ledgers, which limits the rate to 50 ledgers per second.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The first check begins within this time, at random: the bookies of a cluster that started together do not check together.
+/// Maximum random delay before the first integrity check, so that bookies that start together do not check
+/// together.
 const FIRST_MAX: Duration = Duration::from_secs(300);
-/// After a check that could not be finished, or that could not tell of every ledger; doubles from one to the next.
+/// Initial backoff after an integrity check that failed or skipped some ledgers. It doubles with each retry.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The task that periodically checks whether this bookie stores all the entries that the ledger metadata
+/// assigns to it.
 pub(crate) struct Integrity {
     pub(crate) client: Client,
     pub(crate) queue: Queue,
     pub(crate) me: BookieId,
     pub(crate) metrics: Arc<Metrics>,
-    /// Between two checks.
+    /// Interval between complete integrity checks.
     pub(crate) interval: Duration,
 }
 
 impl Integrity {
-    /// Checks again and again, until cancelled; the first time soon after the start, because a bookie that was away for less
-    /// than makes it lost has missed entries all the same.
+    /// Runs integrity checks until cancelled. The first check runs soon after startup, because a bookie
+    /// misses entries even during an outage that is too short for it to count as lost.
     pub(crate) async fn run(&self) {
         let env = self.client.env();
         let first = u64::try_from(self.interval.min(FIRST_MAX).as_millis()).unwrap_or(u64::MAX);
@@ -53,7 +57,7 @@ impl Integrity {
             let is_whole = match self.check().await {
                 Ok(untold) => untold == 0,
                 Err(error) => {
-                    tracing::warn!(%error, "the integrity check could not be finished");
+                    tracing::warn!(%error, "could not finish the integrity check; retrying after a backoff");
                     false
                 }
             };
@@ -64,7 +68,8 @@ impl Integrity {
         }
     }
 
-    /// Returns the number of ledgers that could not be checked.
+    /// Checks every ledger that uses this bookie, and marks the incomplete ones. Returns the number of
+    /// ledgers that could not be checked.
     async fn check(&self) -> Result<u64, MetadataError> {
         let clock = &self.client.env().clock;
         let share = Share::of(&self.me, &self.client.directory().now());
@@ -103,17 +108,18 @@ impl Integrity {
                 if lacks == Some(true) {
                     lacking += 1;
                     self.metrics.integrity_ledgers_lacking.add(1);
-                    tracing::warn!(%ledger, bookie = %self.me, "this bookie lacks entries that it should have; marking the ledger");
+                    tracing::warn!(%ledger, bookie = %self.me, "this bookie is missing entries of a ledger; marking the ledger as under-replicated");
                     let me = BTreeSet::from([self.me.clone()]);
                     self.queue.mark(ledger, &me, true, clock.unix_ms()).await?;
                 }
             }
         }
-        tracing::info!(checked, lacking, untold, "compared what this bookie holds with the metadata");
+        tracing::info!(checked, lacking, untold, "finished the integrity check of this bookie's ledgers");
         Ok(untold)
     }
 
-    /// Whether the bookie lacks a settled entry; `None` if that cannot be told now.
+    /// Returns whether this bookie is missing an entry of a completed segment, or `None` if that cannot be
+    /// determined now.
     async fn lacks(&self, ledger: LedgerId, record: &LedgerMetadata) -> Option<bool> {
         let quorum = quorum_of(ledger, record).ok()?;
         let bookies = self.client.directory().now();
@@ -122,7 +128,7 @@ impl Integrity {
             Ok(None) => Holdings::default(),
             Ok(Some(list)) => Holdings::decode(list).ok()?,
             Err(error) => {
-                tracing::debug!(%ledger, %error, "what this bookie holds of a ledger cannot be told");
+                tracing::debug!(%ledger, %error, "could not list this bookie's entries of a ledger; the next integrity check retries it");
                 return None;
             }
         };

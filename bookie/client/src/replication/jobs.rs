@@ -1,18 +1,20 @@
-//! The retry schedule of a worker: when each marked ledger may be tried again, and why it could not be
-//! repaired.
+//! Keeps a replication worker's retry schedule: when each under-replicated ledger may be retried, and why its
+//! repair failed.
 //!
-//! A ledger that cannot be repaired waits longer each time and does not hold up the others.
+//! A ledger that cannot be repaired is retried with exponential backoff, so that it does not block the
+//! others.
 
 use magnetar_proto_base::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The first pause after a failure; it doubles up to [`PAUSE_MAX`].
+/// Initial backoff after a failed repair. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest pause.
+/// Maximum backoff after a failed repair.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// The ledgers that are waiting. Bounded by the marks, as long as [`retain`](Self::retain) is called.
+/// The retry schedule for under-replicated ledgers. Its size is bounded by the number of marked ledgers,
+/// provided that [`retain`](Self::retain) is called.
 #[derive(Debug, Default)]
 pub struct Jobs {
     waiting: BTreeMap<LedgerId, Waiting>,
@@ -22,50 +24,53 @@ pub struct Jobs {
 struct Waiting {
     not_before: Duration,
     failures: u32,
-    /// Its last segment needs a recovery, and until then its writer may still move on by itself.
+    /// The end of the grace period in which an open ledger's writer may replace the lost bookie itself. After
+    /// that, the ledger is recovered.
     grace_until: Option<Duration>,
     reason: String,
 }
 
 impl Jobs {
-    /// Whether the ledger may be tried now.
+    /// Returns whether a repair of the ledger may be attempted at `now`.
     pub fn is_due(&self, now: Duration, ledger: LedgerId) -> bool {
         self.waiting.get(&ledger).is_none_or(|waiting| now >= waiting.not_before)
     }
 
-    /// Puts ledgers first that must be recovered: until then their last entries have too few copies, and no
-    /// more can be made.
+    /// Moves the ledgers that need recovery to the front. They are urgent because their last entries cannot
+    /// be re-replicated before the recovery.
     pub fn sort(&self, ledgers: &mut [LedgerId]) {
         let is_abandoned =
             |ledger: &LedgerId| self.waiting.get(ledger).is_some_and(|waiting| waiting.grace_until.is_some());
         ledgers.sort_by_key(|ledger| !is_abandoned(ledger));
     }
 
-    /// When the next ledger that waits may be tried.
+    /// Returns the earliest time at which a waiting ledger may be retried.
     pub fn next_due(&self) -> Option<Duration> {
         self.waiting.values().map(|waiting| waiting.not_before).min()
     }
 
-    /// The ledger is open. From the first such call on, its writer has `grace` to replace the lost bookies
-    /// itself. True once that time is over; until then the ledger waits.
+    /// Returns whether an open ledger may be fenced and recovered. The first call starts a period of `grace`
+    /// in which the writer may replace the lost bookies itself. The ledger is not due again until that period
+    /// ends.
     pub fn may_recover(&mut self, now: Duration, ledger: LedgerId, grace: Duration) -> bool {
         let waiting = self.waiting.entry(ledger).or_default();
         let over = *waiting.grace_until.get_or_insert(now + grace);
         if now < over {
             waiting.not_before = over;
-            waiting.reason = "it is open; its writer has some time to go to other bookies by itself".into();
+            waiting.reason = "the ledger is open; waiting for its writer to replace the lost bookies".into();
         }
         now >= over
     }
 
-    /// The writer has moved to other bookies by itself, or the ledger was recovered.
+    /// Clears the ledger's grace period, because its writer has replaced the lost bookies or the ledger was
+    /// recovered.
     pub fn settled(&mut self, ledger: LedgerId) {
         if let Some(waiting) = self.waiting.get_mut(&ledger) {
             waiting.grace_until = None;
         }
     }
 
-    /// It could not be repaired. Gives the pause before the next try.
+    /// Records a failed repair of the ledger, and returns the backoff before the next attempt.
     pub fn failed(&mut self, now: Duration, ledger: LedgerId, reason: String) -> Duration {
         let waiting = self.waiting.entry(ledger).or_default();
         let pause = PAUSE_MIN.saturating_mul(1 << waiting.failures.min(16)).min(PAUSE_MAX);
@@ -75,17 +80,18 @@ impl Jobs {
         pause
     }
 
-    /// Another worker has locked it: try again after `pause`.
+    /// Postpones the ledger by `pause`, because another worker holds its lock.
     pub fn busy(&mut self, now: Duration, ledger: LedgerId, pause: Duration) {
         self.waiting.entry(ledger).or_default().not_before = now + pause;
     }
 
-    /// It is repaired.
+    /// Removes a repaired ledger from the schedule.
     pub fn done(&mut self, ledger: LedgerId) {
         self.waiting.remove(&ledger);
     }
 
-    /// Bookies came or went: what failed may work now. The time that writers have is not cut short.
+    /// Makes waiting ledgers due immediately, because a failed repair may succeed after the set of bookies
+    /// has changed. Writers' grace periods are not shortened.
     pub fn on_bookies_changed(&mut self, now: Duration) {
         for waiting in self.waiting.values_mut() {
             let due = waiting.grace_until.map_or(now, |over| over.max(now));
@@ -93,12 +99,12 @@ impl Jobs {
         }
     }
 
-    /// Forgets ledgers that are not marked any more.
+    /// Removes the ledgers that are not in `marked` from the schedule.
     pub fn retain(&mut self, marked: &BTreeSet<LedgerId>) {
         self.waiting.retain(|ledger, _| marked.contains(ledger));
     }
 
-    /// Ledgers that could not be repaired, and why.
+    /// Returns the ledgers whose repair has failed or is postponed, each with the reason.
     pub fn reasons(&self) -> impl Iterator<Item = (LedgerId, &str)> {
         let told = self.waiting.iter().filter(|(_, waiting)| !waiting.reason.is_empty());
         told.map(|(ledger, waiting)| (*ledger, waiting.reason.as_str()))
@@ -123,7 +129,7 @@ mod tests {
             (0..11).map(|_| jobs.failed(at(10), LEDGER, "no bookie".into()).as_secs()).collect();
         assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
         assert!(!jobs.is_due(at(309), LEDGER) && jobs.is_due(at(310), LEDGER));
-        assert!(jobs.is_due(at(10), LedgerId(8)), "it holds up nobody else");
+        assert!(jobs.is_due(at(10), LedgerId(8)), "other ledgers are not delayed");
         assert_eq!(jobs.reasons().collect::<Vec<_>>(), [(LEDGER, "no bookie")]);
         jobs.on_bookies_changed(at(20));
         assert!(jobs.is_due(at(20), LEDGER));
@@ -137,12 +143,15 @@ mod tests {
         assert!(!jobs.may_recover(at(100), LEDGER, at(30)));
         jobs.on_bookies_changed(at(101));
         assert!(!jobs.is_due(at(129), LEDGER) && jobs.is_due(at(130), LEDGER));
-        assert!(!jobs.may_recover(at(120), LEDGER, at(30)), "asking again does not start it anew");
+        assert!(
+            !jobs.may_recover(at(120), LEDGER, at(30)),
+            "a second call does not restart the grace period"
+        );
         let mut ledgers = [LedgerId(1), LedgerId(2), LEDGER];
         jobs.sort(&mut ledgers);
         assert_eq!(ledgers, [LEDGER, LedgerId(1), LedgerId(2)]);
         assert!(jobs.may_recover(at(130), LEDGER, at(30)));
-        // It could not be recovered, for want of bookies: when one comes there is nothing to wait for.
+        // After a recovery fails for lack of bookies, a new bookie makes the ledger due immediately.
         jobs.failed(at(130), LEDGER, "too few bookies".into());
         assert!(!jobs.is_due(at(130), LEDGER));
         jobs.on_bookies_changed(at(130));

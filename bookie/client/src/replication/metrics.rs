@@ -1,11 +1,11 @@
-//! Metrics of re-replication, under BookKeeper's names where the meaning is the same.
+//! Defines the re-replication metrics, using BookKeeper's names where the meaning is the same.
 //!
-//! Figures of the elected auditor are 0 in all other processes: sum them over the bookies.
+//! Only the elected auditor updates the auditor metrics, so queries should sum them over all bookies.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number that others may read at any time.
+/// An atomic counter or gauge value that can be read at any time.
 #[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
 
@@ -18,13 +18,13 @@ impl Count {
         self.0.store(to, Ordering::Relaxed);
     }
 
-    /// The number now.
+    /// Returns the current value.
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// All figures of one process.
+/// The re-replication metrics of one process.
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub(crate) is_auditor: Count,
@@ -52,86 +52,111 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Everything as Prometheus' text format, version 0.0.4.
+    /// Renders all metrics in the Prometheus text format, version 0.0.4.
     pub fn render(&self) -> String {
         let gauges = [
-            ("auditor_is_leader", "1 where the cluster's auditor is", &self.is_auditor),
+            (
+                "auditor_is_leader",
+                "1 if this process is the cluster's elected auditor, otherwise 0",
+                &self.is_auditor,
+            ),
             (
                 "auditor_NUM_UNDER_REPLICATED_LEDGERS",
-                "Ledgers that are marked as lacking copies, as the auditor last counted them",
+                "Ledgers marked as under-replicated at the auditor's last count",
                 &self.under_replicated,
             ),
             (
                 "replication_worker_ledgers_waiting",
-                "Marked ledgers that this worker tries again later",
+                "Under-replicated ledgers that this worker is waiting to retry",
                 &self.waiting,
             ),
         ];
         let counters = [
-            ("auditor_NUM_BOOKIE_AUDITS", "Looks through all ledgers", &self.audits),
-            ("auditor_NUM_BOOKIE_AUDITS_FAILED", "Looks that failed and are repeated", &self.audits_failed),
+            ("auditor_NUM_BOOKIE_AUDITS", "Scans of all ledgers by this auditor", &self.audits),
+            (
+                "auditor_NUM_BOOKIE_AUDITS_FAILED",
+                "Auditor scans that failed and will be retried",
+                &self.audits_failed,
+            ),
             (
                 "auditor_NUM_BOOKIE_AUDITS_DELAYED",
-                "Bookies that went away and get time to come back",
+                "Times that a bookie became unavailable and its audit was postponed by the lost-bookie delay",
                 &self.audits_delayed,
             ),
-            ("auditor_NUM_LEDGERS_MARKED", "Ledgers marked by this auditor", &self.ledgers_marked),
-            ("auditor_NUM_LEDGERS_CHECKED", "Ledger records looked at", &self.ledgers_checked),
+            (
+                "auditor_NUM_LEDGERS_MARKED",
+                "Ledgers that this auditor marked as under-replicated",
+                &self.ledgers_marked,
+            ),
+            (
+                "auditor_NUM_LEDGERS_CHECKED",
+                "Ledger metadata records that this auditor scanned",
+                &self.ledgers_checked,
+            ),
             (
                 "auditor_NUM_LEDGERS_UNREADABLE_METADATA",
-                "Ledger records that could not be understood",
+                "Ledger metadata records that this auditor could not decode",
                 &self.ledgers_unreadable_record,
             ),
             (
                 "bookie_integrity_LEDGERS_CHECKED",
-                "Ledgers whose entries here were compared with the metadata",
+                "Ledgers whose entries on this bookie were compared with their metadata by the integrity \
+                 check",
                 &self.integrity_ledgers_checked,
             ),
             (
                 "bookie_integrity_LEDGERS_LACKING",
-                "Ledgers that lacked entries here",
+                "Ledgers for which the integrity check found entries missing on this bookie",
                 &self.integrity_ledgers_lacking,
             ),
             (
                 "replication_worker_NUM_FULL_OR_PARTIAL_LEDGERS_REPLICATED",
-                "Ledgers that have all their copies again",
+                "Ledgers that this worker restored to full replication",
                 &self.ledgers_replicated,
             ),
-            ("replication_worker_NUM_LEDGERS_RECOVERED", "Abandoned ledgers closed", &self.ledgers_recovered),
-            ("replication_worker_NUM_ENTRIES_READ", "Entries read to be copied", &self.entries_read),
-            ("replication_worker_NUM_BYTES_READ", "Bytes of them", &self.bytes_read),
-            ("replication_worker_NUM_ENTRIES_WRITTEN", "Copies made", &self.entries_written),
-            ("replication_worker_NUM_BYTES_WRITTEN", "Bytes of them", &self.bytes_written),
+            (
+                "replication_worker_NUM_LEDGERS_RECOVERED",
+                "Open ledgers that this worker fenced and closed because they used a lost or draining bookie",
+                &self.ledgers_recovered,
+            ),
+            ("replication_worker_NUM_ENTRIES_READ", "Entries read for re-replication", &self.entries_read),
+            ("replication_worker_NUM_BYTES_READ", "Bytes read for re-replication", &self.bytes_read),
+            (
+                "replication_worker_NUM_ENTRIES_WRITTEN",
+                "Entries written by re-replication",
+                &self.entries_written,
+            ),
+            ("replication_worker_NUM_BYTES_WRITTEN", "Bytes written by re-replication", &self.bytes_written),
             (
                 "replication_worker_NUM_ENTRIES_UNABLE_TO_READ_FOR_REPLICATION",
-                "Entries that no bookie could give when a copy was to be made",
+                "Entries that re-replication could not read from any bookie",
                 &self.entries_unreadable,
             ),
             (
                 "bookie_integrity_ENTRIES_MENDED",
-                "Damaged entries that got a good copy from other bookies",
+                "Corrupt entries on this bookie that were repaired from another replica",
                 &self.entries_mended,
             ),
             (
                 "replication_worker_NUM_DEFER_LEDGER_LOCK_RELEASE_OF_FAILED_LEDGER",
-                "Ledgers put off after a failure",
+                "Ledger repairs that failed and were postponed",
                 &self.deferred,
             ),
         ];
         let mut text = String::new();
         let mut tell = |kind: &str, name: &str, help: &str, value: &Count| {
             write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", value.get())
-                .expect("a string takes everything");
+                .expect("writing to a String cannot fail");
         };
         gauges.iter().for_each(|(name, help, value)| tell("gauge", name, help, value));
         counters.iter().for_each(|(name, help, value)| tell("counter", name, help, value));
         let name = "replication_worker_rereplicate";
         let outcomes = [("true", &self.rereplicated), ("false", &self.rereplication_failed)];
-        write!(text, "# HELP {name} Attempts to give a ledger all its copies\n# TYPE {name} summary\n")
-            .expect("a string takes everything");
+        write!(text, "# HELP {name} Attempts to re-replicate a ledger, by outcome\n# TYPE {name} summary\n")
+            .expect("writing to a String cannot fail");
         for (success, value) in outcomes {
             writeln!(text, "{name}_count{{success=\"{success}\"}} {}", value.get())
-                .expect("a string takes everything");
+                .expect("writing to a String cannot fail");
         }
         text
     }

@@ -1,10 +1,10 @@
-//! Re-replication: finds lost bookies, copies what they held to others, and drains bookies that are to be
-//! removed.
+//! Implements re-replication, which detects lost bookies, copies their entries to other bookies, and drains
+//! bookies that are being decommissioned.
 //!
-//! Runs in every bookie's process ([`AutoRecovery`]), with BookKeeper's keys and records, so that Apache's
-//! auditors and workers can take part. Decisions are made by plain state machines and functions ([`audit`],
-//! [`plan`], [`jobs`]). A bookie is never removed from a ledger's record before another one holds its entries
-//! durably, and an error never means that there is nothing to copy.
+//! [`AutoRecovery`] runs in every bookie process. It uses BookKeeper's metadata keys and formats, so Apache's
+//! auditors and replication workers can take part. Sans-IO code makes the decisions ([`audit`], [`plan`],
+//! [`jobs`]). A bookie is never removed from a ledger's metadata before another bookie stores its entries
+//! durably, and an error is never treated as "nothing to copy".
 
 pub mod audit;
 mod auditor;
@@ -32,7 +32,7 @@ pub use self::damaged_entries::Damaged;
 pub use self::metrics::Metrics;
 pub use self::once::copy_marked;
 pub use self::status::{Status, status};
-#[expect(deprecated, reason = "released paths")]
+#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
 pub use crate::compat::pace;
 
 use self::audit::AuditSettings;
@@ -54,30 +54,34 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// After the metadata store failed.
+/// Delay before a retry after a metadata store error.
 const RETRY: Duration = Duration::from_secs(2);
-/// Time's worth that may be copied at once: one window of entries need not wait for itself.
+/// The burst size of the copy throttle, as time at the configured rate. It lets one window of entries be
+/// copied without a delay.
 const COPY_BURST: Duration = Duration::from_millis(250);
-/// An interval at which the request to drain this bookie is checked at the latest.
+/// Maximum interval between checks for a request to drain this bookie, in case a watch event is missed.
 const WISH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Settings.
+/// The settings for re-replication.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How long a bookie may be away before its copies count as lost. Default 5 min; the cluster's
-    /// `lostBookieRecoveryDelay` wins. Less restores copies sooner, and copies more when machines restart.
+    /// Time for which a bookie may be unavailable before its replicas count as lost. Default 5 min; the
+    /// cluster's `lostBookieRecoveryDelay` overrides it. A shorter delay restores replicas sooner, but causes
+    /// more copying when machines restart.
     pub lost_bookie_delay: Duration,
-    /// Between two looks of the auditor through all ledgers. Default 1 h.
+    /// Interval between the auditor's periodic scans of all ledgers. Default 1 h.
     pub audit_interval: Duration,
-    /// How long the writer of an open ledger has to leave a lost bookie by itself before its ledger is taken from it,
-    /// if there are bookies for its next one.
+    /// Time that the writer of an open ledger gets to replace a lost bookie itself. After that, the worker
+    /// fences and recovers the ledger, provided that there are enough bookies for the writer's next ledger.
     /// Default 30 s.
     pub open_ledger_grace: Duration,
-    /// Bytes a second that this process copies at most. Default 64 MiB; 0: no limit.
+    /// Maximum bytes per second that this process copies. Default 64 MiB; 0 means no limit.
     pub copy_bytes_per_second: u64,
-    /// Between two comparisons of what this bookie holds with the metadata. Default 24 h; zero: never.
+    /// Interval between integrity checks, which compare this bookie's entries with the ledger metadata.
+    /// Default 24 h; zero disables the check.
     pub integrity_interval: Duration,
-    /// How long locks and the auditor's office outlive a process that vanished. Default 30 s.
+    /// Time to live of the lease for ledger locks and auditor leadership. After a crash, other processes take
+    /// over within this time. Default 30 s.
     pub lease_ttl: Duration,
 }
 
@@ -100,8 +104,8 @@ impl Settings {
     }
 }
 
-/// The auditor's candidate, the worker and the integrity check of one process. Dropping it stops them like a crash: what
-/// they held ends with its lease.
+/// The re-replication tasks of one bookie process: the auditor candidate, the worker and the integrity check.
+/// Dropping this value aborts them as a crash would, and their locks are released when the lease expires.
 pub struct AutoRecovery {
     metrics: Arc<Metrics>,
     draining: watch::Receiver<bool>,
@@ -110,8 +114,8 @@ pub struct AutoRecovery {
 }
 
 impl AutoRecovery {
-    /// Starts all of it for the bookie `me`, which should be serving. Must be called within a tokio runtime.
-    /// `damaged` tells which entries the bookie itself has found damaged.
+    /// Starts the re-replication tasks for the bookie `me`, which should already be serving. `damaged` lists
+    /// the entries that the bookie has found to be corrupt. Must be called within a tokio runtime.
     #[magnetar_common::boxed]
     pub async fn start(
         client: Client,
@@ -193,24 +197,26 @@ impl AutoRecovery {
         Ok(Self { metrics, draining, stop, tasks })
     }
 
-    /// The figures, which may be read at any time.
+    /// Returns the re-replication metrics, which may be read at any time.
     pub fn metrics(&self) -> Arc<Metrics> {
         self.metrics.clone()
     }
 
-    /// Whether an operator wants this bookie drained: then it should refuse ordinary adds.
+    /// Returns a receiver that is true while an operator has requested draining this bookie. The bookie
+    /// should then reject ordinary adds.
     pub fn draining(&self) -> watch::Receiver<bool> {
         self.draining.clone()
     }
 
-    /// Stops working, and lets others go on at once.
+    /// Stops the tasks and revokes their leases, so that other processes can take over immediately.
     pub async fn stop(mut self) {
         self.stop.give();
         while self.tasks.join_next().await.is_some() {}
     }
 }
 
-/// Follows the request to drain this bookie. An error changes nothing.
+/// Watches for a request to drain this bookie, and publishes whether one exists. After a read error, the
+/// previous value stays in effect.
 async fn follow_wish(client: &Client, me: &BookieId, wish: &watch::Sender<bool>) {
     let (store, clock, key) = (client.metadata_store(), &client.env().clock, layout::draining(me));
     loop {
@@ -218,7 +224,10 @@ async fn follow_wish(client: &Client, me: &BookieId, wish: &watch::Sender<bool>)
         loop {
             match store.get(&key).await {
                 Ok(value) => drop(wish.send_replace(value.is_some())),
-                Err(error) => tracing::debug!(%error, "whether this bookie is to be emptied cannot be read"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not read whether this bookie is being drained; keeping the previous state and \
+                     retrying")
+                }
             }
             tokio::select! {
                 event = watch.next() => if event.is_none() { break },

@@ -1,50 +1,54 @@
-//! Checks that a bookie id given by an operator exists: a mistyped one must not pass for that of a lost
-//! bookie.
+//! Checks that a bookie id from an operator exists, so that a mistyped id is not mistaken for a lost bookie.
 
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
 use magnetar_proto_bookkeeper::BookieId;
 use std::fmt;
 
-/// Ids listed in the error.
+/// Maximum number of known bookie ids that the error message lists.
 const TOLD_MAX: usize = 20;
 
-/// The cluster knows no bookie of this name.
+/// The error when the cluster has no bookie with the given id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownBookie {
-    /// The name.
+    /// The bookie id that was not found.
     pub bookie: BookieId,
-    /// Those that it knows, sorted.
+    /// The ids of the cluster's bookies, sorted.
     pub known: Vec<String>,
 }
 
 impl fmt::Display for UnknownBookie {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the cluster of this metadata store knows no bookie {}", self.bookie)?;
+        write!(f, "bookie {} does not exist in this cluster", self.bookie)?;
         match self.known.len() {
-            0 => write!(f, ", nor any other"),
+            0 => write!(f, "; the metadata store lists no bookies"),
             count if count > TOLD_MAX => {
-                write!(f, "; it knows {} and {} more", self.known[..TOLD_MAX].join(", "), count - TOLD_MAX)
+                write!(
+                    f,
+                    "; known bookies: {} and {} more",
+                    self.known[..TOLD_MAX].join(", "),
+                    count - TOLD_MAX
+                )
             }
-            _ => write!(f, "; it knows {}", self.known.join(", ")),
+            _ => write!(f, "; known bookies: {}", self.known.join(", ")),
         }
     }
 }
 
 impl std::error::Error for UnknownBookie {}
 
-/// Why a cookie could not be read.
+/// An error from reading a bookie's cookie.
 #[derive(Debug, thiserror::Error)]
 pub enum NameError {
-    /// There is none.
+    /// The cluster has no cookie for this bookie id.
     #[error(transparent)]
     Unknown(#[from] UnknownBookie),
-    /// The store failed.
+    /// A request to the metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
-/// The record of a bookie's identity.
+/// Reads a bookie's cookie, which is its identity record in the metadata store.
 pub async fn cookie(store: &SharedMetadata, bookie: &BookieId) -> Result<Value, NameError> {
     match store.get(&layout::cookie(bookie)).await? {
         Some(cookie) => Ok(cookie),
@@ -64,8 +68,14 @@ mod tests {
         let unknown = |known: Vec<String>| {
             UnknownBookie { bookie: BookieId::new("b").expect("an id"), known }.to_string()
         };
-        assert!(unknown(Vec::new()).ends_with("no bookie b, nor any other"));
-        assert!(unknown(vec!["a:1".into(), "c:1".into()]).ends_with("no bookie b; it knows a:1, c:1"));
+        assert!(
+            unknown(Vec::new())
+                .ends_with("bookie b does not exist in this cluster; the metadata store lists no bookies")
+        );
+        assert!(
+            unknown(vec!["a:1".into(), "c:1".into()])
+                .ends_with("bookie b does not exist in this cluster; known bookies: a:1, c:1")
+        );
         let many = unknown((0..25).map(|number| format!("n{number}")).collect());
         assert!(many.ends_with("n18, n19 and 5 more"), "{many}");
     }

@@ -1,4 +1,4 @@
-//! Copies all marked ledgers once, for a process that otherwise takes no part in re-replication.
+//! Repairs all under-replicated ledgers once, for a process that does not otherwise run re-replication.
 
 use super::Settings;
 use super::metrics::Metrics;
@@ -10,11 +10,11 @@ use magnetar_proto_bookkeeper::BookieId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks whether a mark is left.
+/// Interval between checks of whether any ledger is still marked as under-replicated.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Repairs marked ledgers, as the bookie `me`, until no mark is left. False: there was none. May be cancelled
-/// and repeated.
+/// Runs a replication worker as the bookie `me` until no ledger is marked as under-replicated. Returns false
+/// if no ledger was marked to begin with. The call can be cancelled and repeated safely.
 pub async fn copy_marked(client: &Client, me: BookieId, settings: &Settings) -> Result<bool, MetadataError> {
     let queue = Queue::new(client.metadata_store().clone());
     if queue.all().await?.is_empty() {
@@ -22,7 +22,7 @@ pub async fn copy_marked(client: &Client, me: BookieId, settings: &Settings) -> 
     }
     let mut worker = Worker::new(client, queue.clone(), me, Arc::new(Metrics::default()), settings);
     let done = async {
-        // What cannot be read now may be read later.
+        // A metadata error is treated as "not finished", so the check is retried.
         while !queue.all().await.is_ok_and(|marked| marked.is_empty()) {
             client.env().clock.sleep(LOOK_INTERVAL).await;
         }

@@ -1,28 +1,29 @@
-//! The repair plan of a ledger: a pure function of its record and the state of its bookies.
+//! Plans the repair of a ledger, as a pure function of its metadata and the status of its bookies.
 //!
-//! Never replaces a bookie in a segment whose end is not settled: there only a recovery can tell which
-//! entries exist.
+//! A plan never replaces a bookie in a segment that can still grow, because only a recovery can determine
+//! which entries of that segment exist.
 
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
-/// Whether a bookie has the copies that the record says it has.
+/// The status of a bookie for re-replication: whether it has, and can keep, the replicas that the metadata
+/// assigns to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// There is no reason to doubt that it has them.
+    /// The bookie is assumed to have all its replicas.
     Sound,
-    /// It serves, and may lack some: it must be asked.
+    /// The bookie is running but may be missing replicas, so its entries must be listed.
     Suspect,
-    /// It has them, and is to hand them over.
+    /// The bookie is running but is being drained, so its replicas must be moved.
     Leaving,
-    /// It does not serve.
+    /// The bookie is not running, so its replicas must be recreated on another bookie.
     Gone,
 }
 
 impl Standing {
-    /// The state of a bookie. One that is not to be drained, and that the mark does not name, counts as sound
-    /// even if it is away for a moment.
+    /// Classifies a bookie. A bookie that is neither draining nor listed in the ledger's under-replication
+    /// mark is `Sound`, even if it is briefly unavailable.
     pub fn of(serves: bool, is_draining: bool, is_suspect: bool) -> Self {
         match (serves, is_draining, is_suspect) {
             (_, false, false) => Self::Sound,
@@ -33,41 +34,42 @@ impl Standing {
     }
 }
 
-/// The part of a ledger that one bookie keeps in one segment.
+/// The entries of one ledger segment that one bookie stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fragment {
-    /// The first entry of the segment: its key in the record.
+    /// The first entry of the segment, which is its key in the ledger's metadata.
     pub segment: EntryId,
-    /// The last entry of the segment. `None`: it has no entries, or, where it is `unsettled`, it is not known yet.
+    /// The last entry of the segment. `None` if the segment is empty or still `unsettled`.
     pub last: Option<EntryId>,
-    /// Where the bookie stands in the ensemble.
+    /// The bookie's position in the segment's ensemble.
     pub slot: usize,
-    /// Who is recorded there.
+    /// The bookie that the metadata lists in this slot.
     pub bookie: BookieId,
-    /// How that bookie stands; never [`Standing::Sound`].
+    /// The status of the bookie, which is never [`Standing::Sound`].
     pub standing: Standing,
-    /// Entries may still be added to the segment: only what lies below the last add confirmed is certain, and the record
-    /// must not be changed.
+    /// Whether entries may still be added to the segment. If so, only entries up to the last add confirmed
+    /// can be checked, and the metadata must not be changed.
     pub unsettled: bool,
 }
 
-/// What to do about a ledger.
+/// The steps that are needed to restore a ledger's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The ledger's end must be settled by a recovery before its last segment can be repaired.
+    /// Whether the ledger must be recovered first, because it is not closed and its last ensemble contains a
+    /// lost or draining bookie.
     pub abandoned: bool,
-    /// What can be repaired now, in the order of the segments.
+    /// The fragments that can be repaired now, in segment order.
     pub fragments: Vec<Fragment>,
 }
 
 impl Plan {
-    /// Whether every copy is where the record says it is, as far as is known.
+    /// Returns whether the ledger needs no repair.
     pub fn is_empty(&self) -> bool {
         !self.abandoned && self.fragments.is_empty()
     }
 }
 
-/// The plan for a ledger.
+/// Builds the repair plan for a ledger. `standing` returns the status of each bookie.
 pub fn plan(record: &LedgerMetadata, standing: impl Fn(&BookieId) -> Standing) -> Plan {
     let mut plan = Plan::default();
     let mut segments = record.segments.iter().peekable();
@@ -97,8 +99,8 @@ pub fn plan(record: &LedgerMetadata, standing: impl Fn(&BookieId) -> Standing) -
     plan
 }
 
-/// The record with `by` in the place of the fragment's bookie, in that segment only. `None`: the record is no longer what
-/// was planned for, so that the plan must be made anew.
+/// Returns the metadata with `by` replacing the fragment's bookie, in that segment only. Returns `None` if
+/// the metadata has changed since the fragment was planned, in which case the caller must plan again.
 pub fn replaced(record: &LedgerMetadata, fragment: &Fragment, by: &BookieId) -> Option<LedgerMetadata> {
     let same =
         plan(record, |bookie| if *bookie == fragment.bookie { fragment.standing } else { Standing::Sound });
@@ -149,7 +151,7 @@ mod tests {
         move |bookie| if bookie.as_str() == name { Standing::Gone } else { Standing::Sound }
     }
 
-    /// Segment, last entry and slot of each fragment.
+    /// Returns the first entry, the last entry and the slot of each fragment.
     fn shapes(plan: &Plan) -> Vec<(u64, Option<u64>, usize)> {
         plan.fragments.iter().map(|f| (f.segment.0, f.last.map(|last| last.0), f.slot)).collect()
     }
@@ -159,7 +161,11 @@ mod tests {
         assert_eq!(Standing::of(false, false, false), Standing::Sound);
         assert_eq!(Standing::of(false, false, true), Standing::Gone);
         assert_eq!(Standing::of(false, true, false), Standing::Gone);
-        assert_eq!(Standing::of(true, false, true), Standing::Suspect, "it may have everything");
+        assert_eq!(
+            Standing::of(true, false, true),
+            Standing::Suspect,
+            "a running bookie may still have all its entries"
+        );
         assert_eq!(Standing::of(true, true, true), Standing::Leaving);
     }
 
@@ -174,7 +180,7 @@ mod tests {
     fn segments_without_entries_are_fragments_too() {
         let empty = LedgerState::Closed { last_entry: None, length: 0 };
         assert_eq!(shapes(&plan(&record(empty, &[(0, "a b c")]), gone("b"))), [(0, None, 1)]);
-        // The writer changed the ensemble and then wrote nothing more.
+        // In this ledger, the writer changed the ensemble and then wrote no more entries.
         let late = record(closed(9), &[(0, "x b c"), (10, "a b c")]);
         assert_eq!(shapes(&plan(&late, gone("a"))), [(10, None, 0)]);
     }
@@ -201,7 +207,7 @@ mod tests {
     fn only_the_slot_and_the_segment_that_were_repaired_are_changed() {
         let before = record(closed(99), &[(0, "a b c"), (40, "a d c")]);
         let fragments = plan(&before, gone("a")).fragments;
-        let after = replaced(&before, &fragments[0], &id("e")).expect("as planned");
+        let after = replaced(&before, &fragments[0], &id("e")).expect("the metadata still matches the plan");
         assert_eq!(after, record(closed(99), &[(0, "e b c"), (40, "a d c")]));
     }
 
@@ -219,6 +225,9 @@ mod tests {
             assert_eq!(replaced(&other, &fragment, &by), None, "{other:?}");
         }
         let written_on = record(closed(60), &[(0, "a b c"), (40, "d b c"), (55, "d x c")]);
-        assert!(replaced(&written_on, &fragment, &by).is_some(), "later segments do not matter");
+        assert!(
+            replaced(&written_on, &fragment, &by).is_some(),
+            "changes to later segments do not invalidate the fragment"
+        );
     }
 }

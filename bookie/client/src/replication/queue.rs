@@ -1,6 +1,7 @@
-//! The queue of under-replicated ledgers in the metadata store, shared with Apache's auditors and workers.
+//! Manages the queue of under-replicated ledgers in the metadata store, which Apache's auditors and workers
+//! share. Each queued ledger has a record, called its mark.
 //!
-//! A mark is removed only at the version that was read before the repair, so that a newer mark is not lost.
+//! A mark is removed only at the version that was read before the repair, so a newer mark is never lost.
 
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Version, Watch};
 use magnetar_proto_base::ids::LedgerId;
@@ -9,10 +10,10 @@ use magnetar_proto_bookkeeper::underreplication::{self as layout, Mark};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Marks read at once.
+/// Maximum number of under-replication marks that one request reads.
 const PAGE: usize = 500;
 
-/// See the module. Cheap to clone.
+/// A handle to the queue of under-replicated ledgers in the metadata store. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Queue {
     store: SharedMetadata,
@@ -23,7 +24,8 @@ impl Queue {
         Self { store }
     }
 
-    /// Writes what Apache's tools look for before they use the queue.
+    /// Creates the queue's layout record if it is missing. Apache's tools require that record before they use
+    /// the queue.
     pub(crate) async fn prepare(&self) -> Result<(), MetadataError> {
         match self.store.put(&layout::layout_path(), layout::LAYOUT.into(), Expect::Missing).await {
             Ok(_) | Err(MetadataError::Conflict { .. }) => Ok(()),
@@ -31,20 +33,22 @@ impl Queue {
         }
     }
 
-    /// Whether an operator has stopped all re-replication.
+    /// Returns whether an operator has disabled re-replication for the cluster.
     pub(crate) async fn is_disabled(&self) -> Result<bool, MetadataError> {
         Ok(self.store.get(&layout::disable_path()).await?.is_some())
     }
 
-    /// How long a bookie may be away, where the cluster says so; it wins over what processes are started with.
+    /// Returns the cluster-wide `lostBookieRecoveryDelay`, if it is set. It overrides the delay that each
+    /// process was started with.
     pub(crate) async fn delay(&self) -> Result<Option<Duration>, MetadataError> {
         let value = self.store.get(&layout::delay_path()).await?;
         let seconds = value.and_then(|value| std::str::from_utf8(&value.bytes).ok()?.trim().parse().ok());
         Ok(seconds.map(Duration::from_secs))
     }
 
-    /// Marks a ledger of which these bookies may lack copies. Returns whether that is new. A `renewed` mark
-    /// is written in any case, so that a repair that has begun before does not remove it.
+    /// Marks a ledger as under-replicated on the given bookies, and returns whether the mark is new or gained
+    /// a bookie. If `renewed` is set, the mark is rewritten even if unchanged, so that a repair that is
+    /// already in progress does not remove it.
     pub(crate) async fn mark(
         &self,
         ledger: LedgerId,
@@ -75,13 +79,14 @@ impl Queue {
         }
     }
 
-    /// A ledger's mark.
+    /// Returns the ledger's under-replication mark and its version, if the ledger is marked.
     pub(crate) async fn get(&self, ledger: LedgerId) -> Result<Option<(Mark, Version)>, MetadataError> {
         let value = self.store.get(&layout::mark_path(ledger)).await?;
         Ok(value.map(|value| (decode(&value.bytes), value.version)))
     }
 
-    /// Every marked ledger. The list is read in pages; what is marked meanwhile may be missing.
+    /// Returns every ledger that is marked as under-replicated. The list is read in pages, so ledgers that
+    /// are marked during the call may be missing.
     pub(crate) async fn all(&self) -> Result<BTreeSet<LedgerId>, MetadataError> {
         let prefix = format!("{}/", layout::marks_path());
         let (mut marked, mut after) = (BTreeSet::new(), None);
@@ -95,7 +100,8 @@ impl Queue {
         }
     }
 
-    /// Removes a mark that was read at `version`. False: it was renewed or removed meanwhile.
+    /// Removes the ledger's mark if it is still at `version`. Returns false if the mark was rewritten or
+    /// removed in the meantime.
     pub(crate) async fn unmark(&self, ledger: LedgerId, version: Version) -> Result<bool, MetadataError> {
         match self.store.delete(&layout::mark_path(ledger), Expect::Version(version)).await {
             Ok(()) => Ok(true),
@@ -104,8 +110,8 @@ impl Queue {
         }
     }
 
-    /// Locks a ledger for as long as the lease lives. False: another worker has it. The lock only saves work;
-    /// copies are safe because records change by compare-and-set.
+    /// Locks a ledger for repair until the lease expires. Returns false if another worker holds the lock. The
+    /// lock only avoids duplicate work; safety comes from updating the metadata by compare-and-set.
     pub(crate) async fn lock(
         &self,
         ledger: LedgerId,
@@ -120,7 +126,7 @@ impl Queue {
         }
     }
 
-    /// Lets others work on a ledger. Only removes a lock of this lease.
+    /// Releases the ledger's repair lock if this lease holds it.
     pub(crate) async fn unlock(&self, ledger: LedgerId, lease: LeaseId) -> Result<(), MetadataError> {
         if !self.holds(ledger, lease).await? {
             return Ok(());
@@ -136,7 +142,7 @@ impl Queue {
         Ok(value.is_some_and(|value| value.lease == Some(lease)))
     }
 
-    /// Tells of new marks, locks that end, and switches of operators.
+    /// Watches for changes to marks, locks and the operators' re-replication settings.
     pub(crate) fn watch(&self) -> Watch {
         self.store.watch(&format!("{}/", layout::base()))
     }
@@ -163,11 +169,14 @@ mod tests {
         let queue = Queue::new(Arc::new(MemoryStore::new()));
         assert!(queue.mark(LEDGER, &ids(&["a"]), false, 1).await.expect("marked"));
         let (_, first) = queue.get(LEDGER).await.expect("read").expect("a mark");
-        assert!(!queue.mark(LEDGER, &ids(&["a"]), false, 2).await.expect("marked"), "no news");
+        assert!(!queue.mark(LEDGER, &ids(&["a"]), false, 2).await.expect("marked"), "the mark is unchanged");
         let (_, version) = queue.get(LEDGER).await.expect("read").expect("a mark");
-        assert_eq!(version, first, "not written again");
-        assert!(!queue.mark(LEDGER, &ids(&["a"]), true, 2).await.expect("marked"), "no news");
-        assert!(!queue.unmark(LEDGER, first).await.expect("refused"), "it may be lost anew");
+        assert_eq!(version, first, "an unchanged mark is not rewritten");
+        assert!(!queue.mark(LEDGER, &ids(&["a"]), true, 2).await.expect("marked"), "the mark is unchanged");
+        assert!(
+            !queue.unmark(LEDGER, first).await.expect("refused"),
+            "a renewed mark must survive, because the bookie may have been lost again"
+        );
         let (mark, version) = queue.get(LEDGER).await.expect("read").expect("a mark");
         assert_eq!((mark.replicas.len(), mark.ctime_ms), (1, Some(1)));
         assert!(queue.mark(LEDGER, &ids(&["b"]), false, 3).await.expect("marked"));
@@ -186,10 +195,13 @@ mod tests {
         let other = store.grant_lease(Duration::from_secs(9)).await.expect("a lease");
         let me = BookieId::new("a:1").expect("an id");
         assert!(queue.lock(LEDGER, &me, one.id()).await.expect("locked"));
-        assert!(queue.lock(LEDGER, &me, one.id()).await.expect("ours already"));
+        assert!(queue.lock(LEDGER, &me, one.id()).await.expect("this lease already holds the lock"));
         assert!(!queue.lock(LEDGER, &me, other.id()).await.expect("asked"));
         queue.unlock(LEDGER, other.id()).await.expect("nothing");
-        assert!(!queue.lock(LEDGER, &me, other.id()).await.expect("asked"), "not theirs to unlock");
+        assert!(
+            !queue.lock(LEDGER, &me, other.id()).await.expect("asked"),
+            "another lease cannot release the lock"
+        );
         store.expire(one.id());
         assert!(queue.lock(LEDGER, &me, other.id()).await.expect("locked"));
         queue.unlock(LEDGER, other.id()).await.expect("unlocked");

@@ -1,8 +1,8 @@
-//! Lets a bookie that has lost its data serve again under its old id, with empty directories.
+//! Lets a bookie that has lost its data rejoin under its old id with empty directories.
 //!
-//! An operator confirms the loss ([`allow`]), which is recorded together with the bookie's cookie. Only a
-//! bookie that has found its own directories empty acts on it ([`readmit`]). One that still has its data
-//! removes the record ([`withdraw`]), so a mistyped name does no harm.
+//! An operator confirms the loss with [`allow`], which stores a confirmation that contains the bookie's
+//! cookie. Only a bookie whose directories are empty acts on the confirmation ([`readmit`]). A bookie that
+//! still has its data removes it ([`withdraw`]), so confirming the wrong id is harmless.
 
 use super::names::{self, NameError};
 use super::queue::Queue;
@@ -16,31 +16,32 @@ use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::BTreeSet;
 
-/// Parent of the confirmed losses. Each holds the cookie of the lost data, and does not apply to later data
-/// under the same id.
+/// The parent key of the data loss confirmations. Each contains the cookie of the lost data, so it does not
+/// apply to later data under the same bookie id.
 const LOST: &str = "/magnetar/lost";
 
-/// Why a bookie is not let back.
+/// An error from readmitting a bookie that has lost its data.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadmitError {
-    /// There is no such bookie.
+    /// The bookie id is unknown, or its cookie could not be read.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// It serves, so it has its data.
+    /// The bookie is running, so it has not lost its data.
     #[error(
-        "bookie {0} is registered, so it runs and has its data: stop it first; after a crash wait until its session has ended"
+        "bookie {0} is registered, so it is running and has its data; stop it first, or after a crash wait \
+         until its session expires"
     )]
     Registered(BookieId),
-    /// The others cannot do without what it held yet.
+    /// The bookie's ledgers cannot yet be recovered without it.
     #[error(transparent)]
     Unsettled(#[from] RejoinError),
-    /// The store failed.
+    /// A request to the metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
-/// Notes that a bookie's data are lost, so that it may start with empty directories. Idempotent; without effect on a bookie
-/// that has its data.
+/// Confirms that a bookie's data is lost, which allows the bookie to start with empty directories.
+/// Idempotent. Has no effect on a bookie that still has its data.
 pub async fn allow(store: &SharedMetadata, bookie: &BookieId) -> Result<(), ReadmitError> {
     let cookie = names::cookie(store, bookie).await?;
     let word = Op::Put { key: word_of(bookie), value: cookie.bytes, expect: Expect::Any, lease: None };
@@ -51,10 +52,10 @@ pub async fn allow(store: &SharedMetadata, bookie: &BookieId) -> Result<(), Read
     }
 }
 
-/// Takes back what was said of a bookie: it has its data. Idempotent.
+/// Removes the data loss confirmation of a bookie that turns out to have its data. Idempotent.
 pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), MetadataError> {
     let key = word_of(bookie);
-    // Nearly always there is nothing, and a read costs the store less than a write.
+    // There is almost never a confirmation, and a read is cheaper for the metadata store than a delete.
     if store.get(&key).await?.is_none() {
         return Ok(());
     }
@@ -64,10 +65,12 @@ pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), M
     }
 }
 
-/// For a bookie that has found its directories empty, before it serves. If the loss was confirmed, recovers
-/// its open ledgers without it, marks all its ledgers for re-replication, and removes its cookie, so that it
-/// can start as a new bookie. Returns the number of those ledgers; `None`: the loss was not confirmed, and
-/// the bookie must not start. May be repeated after a failure.
+/// Readmits a bookie that found its directories empty; call it before the bookie serves requests. If the loss
+/// was confirmed, this recovers the bookie's open ledgers without it, marks all its ledgers as
+/// under-replicated, and deletes its cookie so that it can start as a new bookie.
+///
+/// Returns the number of marked ledgers. Returns `None` if the loss was not confirmed, in which case the
+/// bookie must not start. The call can be retried after a failure.
 pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, ReadmitError> {
     let store = client.metadata_store();
     let Some(word) = store.get(&word_of(bookie)).await? else { return Ok(None) };
@@ -87,29 +90,29 @@ pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, 
     }
 }
 
-/// Whether the loss of a bookie's data is confirmed, and no bookie has started under its id since.
+/// Returns whether the loss of the bookie's data is confirmed and no bookie has started under its id since.
 pub async fn is_allowed(store: &SharedMetadata, bookie: &BookieId) -> Result<bool, MetadataError> {
     Ok(store.get(&word_of(bookie)).await?.is_some())
 }
 
-/// The ledgers that lose data with a bookie.
+/// The ledgers that may lose entries if the data of some bookies is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AtStake {
-    /// Ledgers of which some entry may have been nowhere else, lowest ids first.
+    /// The ledgers that may have an entry with no replica on any other bookie, lowest ids first.
     pub ledgers: Vec<LedgerId>,
-    /// Ledger records that could not be understood.
+    /// Number of ledgers whose metadata could not be decoded.
     pub unreadable: u64,
 }
 
 impl AtStake {
-    /// Whether the others have everything.
+    /// Returns whether no ledger is at risk, because other bookies have every entry.
     pub fn is_nothing(&self) -> bool {
         self.ledgers.is_empty() && self.unreadable == 0
     }
 }
 
-/// Finds the ledgers that may lose entries with the data of these bookies. Bookies that a ledger's mark names
-/// may lack copies, so they count as lost too.
+/// Finds the ledgers that may lose entries if the data of the `lost` bookies is gone. Bookies in a ledger's
+/// under-replication mark may be missing replicas, so they count as lost too.
 pub async fn at_stake(
     store: &SharedMetadata,
     clock: &SharedClock,

@@ -1,11 +1,12 @@
-//! Makes it safe for an empty bookie to serve under an id that ledgers name.
+//! Makes it safe for an empty bookie to serve under an id that existing ledgers use.
 //!
-//! Such a bookie would deny entries that it had acknowledged, and a recovery counts denials as proof of
-//! absence. So before it registers, every open ledger that names it is recovered without it, and every ledger
-//! that names it is marked for re-replication.
+//! Such a bookie would report entries that it once acknowledged as absent, and recovery treats those
+//! responses as proof of absence. Before the bookie registers, every open ledger that uses it is therefore
+//! recovered without it, and every ledger that uses it is marked as under-replicated.
 //!
-//! It has forgotten its fences too. A writer that slept since its ledger was recovered could find a quorum in
-//! this bookie and one that the recovery had missed. So the other bookies are fenced again.
+//! The bookie has also lost its fencing state. A writer that was paused while its ledger was recovered could
+//! reach an ack quorum with this bookie and one that the recovery missed. The other bookies are therefore
+//! fenced again.
 
 use super::queue::Queue;
 use super::walk::Walk;
@@ -20,36 +21,41 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeSet;
 
-/// Ledgers settled at once: a cluster of many topics has as many open ledgers.
+/// Maximum number of ledgers that are recovered or fenced concurrently. A cluster has about as many open
+/// ledgers as topics.
 const AT_ONCE: usize = 32;
 
-/// Why the bookie must not serve under this name yet.
+/// The reason why an empty bookie must not yet serve under its old id.
 #[derive(Debug, thiserror::Error)]
 pub enum RejoinError {
-    /// What it held of the ledger cannot be settled without it.
+    /// An open ledger that uses the bookie could not be recovered without it.
     #[error(
-        "bookie {bookie} has no data, but open ledger {ledger} names it and cannot be recovered now ({error}): start the \
-         other bookies first, bring back its data, or start it under another name"
+        "bookie {bookie} has no data, and open ledger {ledger} uses it and cannot be recovered now \
+         ({error}); start the other bookies first, restore this bookie's data, or start it under another \
+         name"
     )]
     Unsettled {
-        /// The bookie.
+        /// The bookie that has no data.
         bookie: BookieId,
-        /// The ledger.
+        /// The ledger that could not be recovered.
         ledger: LedgerId,
-        /// What the recovery said.
+        /// The error from the recovery.
         error: LedgerError,
     },
-    /// Whether ledgers name it is not known.
+    /// The metadata of this many ledgers could not be decoded, so those ledgers may use the bookie.
     #[error(
-        "{0} ledger records cannot be understood, so that nobody can tell whether they name bookie {1}, which has no data"
+        "the metadata of {0} ledgers could not be decoded, so it is unknown whether they use bookie {1}, \
+         which has no data"
     )]
     Unknown(u64, BookieId),
-    /// The store failed.
+    /// A request to the metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
-/// Makes it safe for a bookie without data to serve as `bookie`. Gives the number of ledgers that name it. Idempotent.
+/// Makes it safe for an empty bookie to serve under the id `bookie`, by recovering its open ledgers and
+/// marking all its ledgers as under-replicated. Returns the number of ledgers that use the bookie.
+/// Idempotent.
 pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, RejoinError> {
     let (store, clock) = (client.metadata_store(), &client.env().clock);
     let queue = Queue::new(store.clone());
@@ -79,7 +85,8 @@ pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, R
     }
 }
 
-/// Settles the end of a ledger without the bookie, then marks the ledger.
+/// Recovers or fences the ledger again if the empty bookie is in its last ensemble, and then marks the ledger
+/// as under-replicated.
 async fn settle(
     client: &Client,
     queue: &Queue,
@@ -106,8 +113,8 @@ async fn settle(
     Ok(())
 }
 
-/// Fences the other bookies of a closed ledger, as far as they answer. Asks for an entry that does not exist,
-/// which costs no disk read.
+/// Fences a closed ledger on its other bookies, ignoring those that do not respond. The fencing read requests
+/// an entry past the end of the ledger, which needs no disk read.
 async fn fence_others(
     client: &Client,
     bookie: &BookieId,

@@ -1,9 +1,9 @@
-//! Restores all copies of one marked ledger.
+//! Restores all replicas of one under-replicated ledger.
 //!
-//! First the settled segments. Then, if the ledger is abandoned and there are enough bookies for its writer's
-//! next one, a recovery, which fences the writer; then the last segment. A bookie that serves but lacks
-//! entries gets them, without a change of the record. One that does not serve, or is to be drained, is
-//! replaced in the record, after the copies are durable.
+//! Completed segments are repaired first. If the ledger is still open on a lost bookie, and there are enough
+//! bookies for its writer's next ledger, the ledger is then fenced and recovered, and its last segment is
+//! repaired. A running bookie receives its missing entries without a metadata change. A lost or draining
+//! bookie is replaced in the metadata, after the new replicas are durable.
 
 use super::copy::{CopyError, Copying, Source};
 use super::holdings::Holdings;
@@ -26,23 +26,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// How often the record may change during one repair before the ledger is left for later.
+/// Maximum number of times that a repair is replanned because the ledger's metadata changed. After that, the
+/// repair fails and is retried later.
 const SETBACKS_MAX: usize = 10;
 
-/// Pause before a bookie is asked again that did not list its entries. Apache's with DbLedgerStorage never do, and waiting for
-/// each ledger would take longer than to copy it.
+/// Delay before an entry list is requested again from a bookie that did not return one. Apache bookies with
+/// DbLedgerStorage never respond to the request, and waiting for a timeout on each ledger would take longer
+/// than copying it.
 const LIST_PAUSE: Duration = Duration::from_secs(600);
 
-/// How a repair ended without an error.
+/// The outcome of a repair that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repaired {
-    /// Every copy is where the record says, or the ledger is gone.
+    /// The ledger is fully replicated or has been deleted.
     Complete,
-    /// What is settled is complete; the end is open, and its writer has time yet.
+    /// The completed segments are repaired. The last segment is still open, and its writer's grace period has
+    /// not ended.
     Open,
 }
 
-/// Why a ledger lacks copies still. Each is tried again later.
+/// An error that left a ledger under-replicated. The worker retries the repair after any of these errors.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RepairError {
     #[error(transparent)]
@@ -51,33 +54,34 @@ pub(crate) enum RepairError {
     Placement(#[from] PlacementError),
     #[error("{0}")]
     Copy(#[from] CopyError),
-    #[error("what bookie {bookie} holds cannot be told now: {error}")]
+    #[error("could not list the entries on bookie {bookie}: {error}")]
     Untold { bookie: BookieId, error: AskError },
-    #[error("bookie {0} is not registered any more")]
+    #[error("bookie {0} is no longer registered")]
     Left(BookieId),
-    #[error("its record keeps changing")]
+    #[error("the ledger's metadata changed too often during the repair")]
     Unsteady,
 }
 
-/// A repair of one ledger.
+/// The context for re-replicating one ledger.
 pub(crate) struct Repair<'a> {
     pub(crate) client: &'a Client,
     pub(crate) metrics: &'a Metrics,
     pub(crate) limiter: &'a Mutex<RateLimiter>,
-    /// Which bookies can list the entries that they hold.
+    /// Whether each bookie supports the request that lists its entries.
     pub(crate) lists: &'a Mutex<BTreeMap<BookieId, Support>>,
     pub(crate) ledger: LedgerId,
-    /// Bookies that the mark names.
+    /// The bookies that the ledger's under-replication mark lists as possibly missing replicas.
     pub(crate) suspects: &'a BTreeSet<String>,
-    /// Bookies to be emptied.
+    /// The bookies that are being drained.
     pub(crate) draining: &'a [BookieId],
 }
 
 impl Repair<'_> {
-    /// Repairs the ledger. `on_plan` is told of each plan whether the ledger is abandoned, and answers whether it may be
-    /// recovered. Idempotent; cancelled or failed at any point, it leaves nothing worse than before.
+    /// Repairs the ledger. `on_plan` is called for each plan with whether the ledger needs a recovery, and
+    /// returns whether the recovery may start. The repair is idempotent, and never loses replicas if it fails
+    /// or is cancelled.
     pub(crate) async fn run(&self, mut on_plan: impl FnMut(bool) -> bool) -> Result<Repaired, RepairError> {
-        // Suspects that were asked and have everything now.
+        // This set holds the (segment, slot) pairs whose suspect bookie was checked and now has every entry.
         let mut sound: BTreeSet<(EntryId, usize)> = BTreeSet::new();
         let mut setbacks = 0;
         while setbacks < SETBACKS_MAX {
@@ -89,10 +93,12 @@ impl Repair<'_> {
             let plan = plan(&record, |bookie| self.standing(bookie));
             let may_recover = on_plan(plan.abandoned);
             let is_left = |fragment: &&Fragment| {
-                // A bookie that had everything when it was asked may have gone since, or be drained now.
+                // A bookie that was complete when it was checked may since have been lost or started
+                // draining.
                 fragment.standing != Standing::Suspect || !sound.contains(&(fragment.segment, fragment.slot))
             };
-            // One at a time: every change of the record may change what is best for the next.
+            // Fragments are repaired one at a time, because each metadata change can affect the best
+            // placement for the next.
             if let Some(fragment) = plan.fragments.iter().find(is_left) {
                 match self.repair(&record, fragment).await? {
                     End::Sound => drop(sound.insert((fragment.segment, fragment.slot))),
@@ -105,7 +111,7 @@ impl Repair<'_> {
                 return Ok(Repaired::Open);
             } else {
                 self.check_room(&record)?;
-                tracing::info!(ledger = %self.ledger, "recovering an abandoned ledger");
+                tracing::info!(ledger = %self.ledger, "an open ledger uses a lost or draining bookie; fencing and recovering it");
                 self.client.recover(self.ledger, &record.password).await?;
                 self.metrics.ledgers_recovered.add(1);
                 setbacks += 1;
@@ -114,8 +120,9 @@ impl Repair<'_> {
         Err(RepairError::Unsteady)
     }
 
-    /// A recovery takes an open ledger from its writer, if it still has one. The writer needs a full ensemble
-    /// for its next ledger; without enough bookies it would have to stop.
+    /// Checks that there are enough bookies for a new ledger before an open ledger is recovered. Recovery
+    /// fences the writer, which then needs a full ensemble for its next ledger and would otherwise have to
+    /// stop.
     fn check_room(&self, record: &LedgerMetadata) -> Result<(), PlacementError> {
         if record.state != LedgerState::Open {
             return Ok(());
@@ -124,7 +131,8 @@ impl Repair<'_> {
         placement::ensemble(self.client, &Needs::of_record(record), size, self.draining).map(drop)
     }
 
-    /// A mark without names is about all bookies.
+    /// Returns the bookie's status for this repair. If the ledger's mark lists no bookies, every bookie is
+    /// suspect.
     fn standing(&self, bookie: &BookieId) -> Standing {
         let is_suspect = self.suspects.is_empty() || self.suspects.contains(bookie.as_str());
         Standing::of(self.is_registered(bookie), self.draining.contains(bookie), is_suspect)
@@ -146,7 +154,7 @@ impl Repair<'_> {
         }
     }
 
-    /// Gives a bookie that serves what it lacks.
+    /// Copies the fragment's missing entries to its bookie, which is still running.
     async fn refill(&self, record: &LedgerMetadata, fragment: &Fragment) -> Result<End, RepairError> {
         let last = match fragment.unsettled {
             true => LastSegment::plain(self.client, self.ledger, record)?.last_add_confirmed().await?,
@@ -154,7 +162,7 @@ impl Repair<'_> {
         };
         let holdings = self.holdings(&fragment.bookie).await?;
         match self.copy_missing(record, fragment, last, holdings, &fragment.bookie).await {
-            // A read-only bookie may take copies, and need not.
+            // A read-only bookie may reject the entries, in which case it is replaced instead.
             Err(RepairError::Copy(CopyError::NotTaken { .. }))
                 if !fragment.unsettled && !self.is_writable(&fragment.bookie) =>
             {
@@ -164,21 +172,24 @@ impl Repair<'_> {
         }
     }
 
-    /// Puts another bookie in the place of the fragment's, once it has everything.
+    /// Copies the fragment to another bookie, and then replaces the fragment's bookie in the ledger's
+    /// metadata.
     async fn replace(&self, record: &LedgerMetadata, fragment: &Fragment) -> Result<End, RepairError> {
         let (needs, ensemble) = (Needs::of_record(record), &record.segments[&fragment.segment]);
         let by = self.target(record, &needs, ensemble, fragment.slot).await?;
-        // Garbage collection drops entries of closed ledgers that do not name the bookie, once no entry has
-        // come for a while. One entry written now keeps the others until the record names the bookie.
+        // A bookie's garbage collection drops the entries of a closed ledger that does not list the bookie,
+        // once no entry has arrived for a while. Writing one entry now protects the existing ones until the
+        // metadata lists the bookie.
         self.copy_some(record, fragment, fragment.last, Some(Holdings::default()), &by, 1).await?;
-        // What an earlier attempt, or an earlier place in the ledger, left there need not be copied again.
+        // Entries that the target already has, from an earlier attempt or an earlier ensemble, are not copied
+        // again.
         let holdings = self.holdings(&by).await?;
         self.copy_missing(record, fragment, fragment.last, holdings, &by).await?;
         self.record(fragment, &by).await
     }
 
-    /// The bookie that gets the copies. After a restore of the metadata store a bookie may hold an older
-    /// ledger of the same id, whose entries would pass for copies.
+    /// Chooses the bookie that receives the fragment's replicas. Skips bookies that hold a different ledger
+    /// with the same id, which can happen after the metadata store is restored from a backup.
     async fn target(
         &self,
         record: &LedgerMetadata,
@@ -196,7 +207,8 @@ impl Repair<'_> {
         }
     }
 
-    /// By compare-and-set, and only where the record still says what the copies were made for.
+    /// Replaces the fragment's bookie with `by` in the ledger's metadata. Uses compare-and-set, and writes
+    /// only if the metadata still matches the fragment that was copied.
     async fn record(&self, fragment: &Fragment, by: &BookieId) -> Result<End, RepairError> {
         let store = self.client.metadata_store();
         let current = metadata::read(store, self.ledger).await?;
@@ -215,7 +227,7 @@ impl Repair<'_> {
             return Ok(End::Changed);
         }
         tracing::info!(
-            ledger = %self.ledger, segment = %fragment.segment, gone = %fragment.bookie, %by, "copies are complete again"
+            ledger = %self.ledger, segment = %fragment.segment, gone = %fragment.bookie, %by, "re-replicated a ledger fragment and replaced its bookie in the metadata"
         );
         Ok(End::Replaced)
     }
@@ -231,7 +243,8 @@ impl Repair<'_> {
         self.copy_some(record, fragment, last, holdings, to, usize::MAX).await
     }
 
-    /// Copies at most so many of the entries that `holdings` lacks; without them, of all that the bookie should have.
+    /// Copies up to `max` of the fragment's entries that are missing from `holdings` to the bookie `to`. If
+    /// `holdings` is `None`, all entries count as missing.
     async fn copy_some(
         &self,
         record: &LedgerMetadata,
@@ -246,7 +259,8 @@ impl Repair<'_> {
         let ensemble = &record.segments[&fragment.segment];
         let away: Vec<BookieId> =
             ensemble.iter().filter(|bookie| !self.is_registered(bookie)).cloned().collect();
-        // If no other bookie gives an entry, the target may have it.
+        // A target that cannot list its entries may have an entry that no other bookie returns, so it is read
+        // as a last resort.
         let source = if holdings.is_some() { Source::Others } else { Source::TargetLast };
         let holdings = holdings.unwrap_or_default();
         let missing = holdings.missing(quorum, fragment.slot, fragment.segment, last).take(max);
@@ -254,12 +268,12 @@ impl Repair<'_> {
         copying.source = source;
         let copied = copying.copy(missing, ensemble, &away, to).await?;
         if copied > 0 {
-            tracing::info!(ledger = %self.ledger, segment = %fragment.segment, %to, copied, "copied entries");
+            tracing::info!(ledger = %self.ledger, segment = %fragment.segment, %to, copied, "copied a ledger's missing entries to a bookie");
         }
         Ok(())
     }
 
-    /// The entries that a bookie holds of the ledger; `None`: it serves but cannot list them.
+    /// Returns the ledger's entries on the bookie, or `None` if the bookie is running but cannot list them.
     async fn holdings(&self, bookie: &BookieId) -> Result<Option<Holdings>, RepairError> {
         let bookies = self.client.directory().now();
         let address = bookies.info(bookie).ok_or_else(|| RepairError::Left(bookie.clone()))?.address();
@@ -287,14 +301,14 @@ impl Repair<'_> {
             }
             Err(error) => error.to_string(),
         };
-        tracing::info!(ledger = %self.ledger, %bookie, reason, "a bookie does not tell what it holds; copying everything");
+        tracing::info!(ledger = %self.ledger, %bookie, reason, "the bookie did not list its entries of the ledger; copying all entries to it");
         support(&|support| support.on_silence(now() + LIST_PAUSE));
         Ok(None)
     }
 }
 
-/// Whether the bookie may tell later: it was not reached, or has too much to do. One that was reached and says nothing, or
-/// ends the connection, does not know the question.
+/// Returns whether a failure to list entries is transient: the bookie was unreachable or overloaded. A bookie
+/// that accepts the connection and then times out or closes it does not support the request.
 fn is_passing(error: &AskError) -> bool {
     match error {
         AskError::Io(error) => !matches!(
@@ -306,12 +320,12 @@ fn is_passing(error: &AskError) -> bool {
     }
 }
 
-/// How the repair of one fragment ended.
+/// The outcome of repairing one fragment.
 enum End {
-    /// Its bookie has everything.
+    /// The fragment's bookie has all its entries.
     Sound,
-    /// Another bookie has, and is recorded.
+    /// Another bookie has all the entries, and has replaced the old one in the metadata.
     Replaced,
-    /// The record is another one than was planned for.
+    /// The ledger's metadata changed during the repair, so the repair must be planned again.
     Changed,
 }

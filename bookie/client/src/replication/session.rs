@@ -1,13 +1,13 @@
-//! The lease of a process for its locks and the auditor election.
+//! Maintains the metadata store lease that backs a process's repair locks and its auditor leadership.
 
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Lease, LeaseId, MetadataError, SharedMetadata};
 use std::time::Duration;
 
-/// Between attempts to be granted a lease.
+/// Delay between attempts to obtain a lease.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// A lease that is granted anew when it was lost.
+/// A metadata store lease that is replaced by a new one after it expires.
 pub(crate) struct Session {
     store: SharedMetadata,
     clock: SharedClock,
@@ -20,13 +20,14 @@ impl Session {
         Self { store, clock, ttl, lease: None }
     }
 
-    /// A lease that was alive a moment ago; waits for as long as the store grants none.
+    /// Returns the current lease, or obtains a new one if it has expired. Retries until the metadata store
+    /// grants a lease.
     pub(crate) async fn lease(&mut self) -> LeaseId {
         loop {
             match self.try_lease().await {
                 Ok(lease) => return lease,
                 Err(error) => {
-                    tracing::warn!(%error, "no lease for re-replication; trying again");
+                    tracing::warn!(%error, "could not obtain a metadata lease for re-replication; retrying");
                     self.clock.sleep(RETRY).await;
                 }
             }
@@ -44,14 +45,14 @@ impl Session {
         Ok(self.lease.insert(lease).id())
     }
 
-    /// Resolves when the lease is lost; at once when there is none. Cancel-safe.
+    /// Waits until the lease is lost. Returns immediately if there is no lease. Cancel-safe.
     pub(crate) async fn lost(&self) {
         if let Some(lease) = &self.lease {
             lease.lost().await;
         }
     }
 
-    /// Gives up whatever is held.
+    /// Revokes the lease, which releases every lock and election key attached to it.
     pub(crate) async fn end(&mut self) {
         if let Some(lease) = self.lease.take() {
             lease.revoke().await;

@@ -1,5 +1,6 @@
-//! A bookie's part of the work that all bookies do alike, so that what they ask of the metadata store together does not grow with
-//! their number. Only a matter of order and pace: some bookies run no worker, and views of the cluster differ.
+//! Divides re-replication work among the bookies, so that their total load on the metadata store does not
+//! grow with the cluster. A share affects only order and rate, never ownership, because some bookies run no
+//! worker and bookies can see different sets of peers.
 
 use std::time::Duration;
 
@@ -7,19 +8,21 @@ use magnetar_common::bookies::Bookies;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 
-/// Up to so many bookies may all follow every change of the marks.
+/// Maximum cluster size at which every worker watches the under-replication marks. Workers in larger clusters
+/// poll instead.
 const FEW: u32 = 8;
-/// More of them list the marks in turns, this far apart.
+/// Average interval between listings of the under-replication marks across all workers of a large cluster.
 const LOOK_TURN: Duration = Duration::from_millis(100);
-/// All bookies together read 100,000 records a second.
+/// The cluster-wide time budget per metadata record, which limits all bookies together to 100,000 records per
+/// second.
 const RECORD_TURN: Duration = Duration::from_micros(10);
-/// Marks that cannot be repaired delay a look no longer.
+/// Maximum polling interval when the marked ledgers cannot be repaired.
 const STUCK_REST_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy)]
 pub(super) struct Share {
     rank: u32,
-    /// With this one, registered or not.
+    /// Number of registered bookies, always including this one even if it is not registered.
     bookies: u32,
 }
 
@@ -40,12 +43,14 @@ impl Share {
         ledger.0 % u64::from(self.bookies) == u64::from(self.rank)
     }
 
-    /// In which this bookie may read so many records.
+    /// Returns the time over which this bookie must spread the reading of `records` metadata records to stay
+    /// within the cluster-wide rate.
     pub(super) fn time_for(self, records: usize) -> Duration {
         RECORD_TURN * self.bookies * u32::try_from(records).unwrap_or(u32::MAX)
     }
 
-    /// From one look through the marks to the next; longer after `stuck` marks were listed in vain.
+    /// Returns the interval between this worker's listings of the marks. The interval grows with `stuck`, the
+    /// number of marks in a listing that led to no repair.
     pub(super) fn look_interval(self, stuck: usize) -> Duration {
         (LOOK_TURN * self.bookies).max(self.time_for(stuck).min(STUCK_REST_MAX))
     }

@@ -1,4 +1,4 @@
-//! The state of re-replication in the metadata store, for display.
+//! Reads the cluster's re-replication status from the metadata store, for display to operators.
 
 use super::drain;
 use super::queue::Queue;
@@ -9,29 +9,29 @@ use magnetar_proto_bookkeeper::underreplication::{Mark, leader_path};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The state of the whole cluster at about one moment.
+/// A snapshot of the cluster's re-replication status. Its fields are not read atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The auditor, if one is elected.
+    /// The id of the elected auditor, if there is one.
     pub auditor: Option<String>,
-    /// An operator has stopped all re-replication.
+    /// Whether an operator has disabled re-replication for the cluster.
     pub disabled: bool,
-    /// How long a bookie may be away, where the cluster says so.
+    /// The cluster-wide time for which a bookie may be unavailable before it counts as lost, if one is set.
     pub delay: Option<Duration>,
-    /// Bookies to be emptied.
+    /// The bookies that are being drained.
     pub draining: BTreeSet<BookieId>,
-    /// Ledgers that lack copies, and what is known of each.
+    /// The under-replicated ledgers, each with its mark.
     pub marked: Vec<(LedgerId, Mark)>,
 }
 
-/// Reads it.
+/// Reads the cluster's re-replication status from the metadata store.
 pub async fn status(store: &SharedMetadata) -> Result<Status, MetadataError> {
     let queue = Queue::new(store.clone());
     let auditor = store.get(&leader_path()).await?;
     let auditor = auditor.map(|value| String::from_utf8_lossy(&value.bytes).trim_matches('"').to_owned());
     let mut marked = Vec::new();
     for ledger in queue.all().await? {
-        // Repaired since.
+        // A ledger without a mark was repaired after the list was read.
         let Some((mark, _)) = queue.get(ledger).await? else { continue };
         marked.push((ledger, mark));
     }

@@ -1,5 +1,5 @@
-//! Reads the records of all ledgers, page by page and at a limited rate: there are too many for memory, and
-//! the metadata store has other work.
+//! Scans the metadata of all ledgers. The scan is paged because the metadata may not fit in memory, and
+//! throttled to limit the load on the metadata store.
 
 use super::share::Share;
 use magnetar_common::clock::SharedClock;
@@ -9,16 +9,17 @@ use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 use std::time::Duration;
 
-/// Records read at once.
+/// Maximum number of ledger metadata records that one request reads.
 const PAGE: usize = 500;
-/// Between two pages: at most five thousand records a second.
+/// Delay between two pages, which limits a scan to 5,000 records per second.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The position of a scan, which can be continued at any time.
+/// A resumable scan over the metadata of all ledgers.
 pub(crate) struct Walk {
     store: SharedMetadata,
     clock: SharedClock,
-    /// The first digit of the ledgers' directories: other keys below the root have names of letters.
+    /// The first digit of the ledger directories that are being scanned. Scanning by digit skips the other
+    /// keys below the root, which start with letters.
     digit: u8,
     after: Option<String>,
     pages: u64,
@@ -30,13 +31,15 @@ impl Walk {
         Self { store, clock, digit: 0, after: None, pages: 0, pause: PAUSE }
     }
 
-    /// For a walk that every bookie takes.
+    /// Throttles the scan to this bookie's share of the cluster-wide rate. Use this for scans that every
+    /// bookie runs.
     pub(super) fn within(self, share: Share) -> Self {
         Self { pause: PAUSE.max(share.time_for(PAGE)), ..self }
     }
 
-    /// The next ledgers, never none; `None` at the end. A ledger whose record cannot be understood is left out, with a
-    /// warning: `unreadable` counts them. After an error the same page can be asked for again. Cancel-safe.
+    /// Returns the next non-empty page of ledgers, or `None` at the end. A ledger whose metadata cannot be
+    /// decoded is logged, skipped and counted in `unreadable`. After an error, calling this again retries the
+    /// same page. Cancel-safe.
     pub(crate) async fn next(
         &mut self,
         unreadable: &mut u64,
@@ -59,7 +62,8 @@ impl Walk {
                     Ok(record) => ledgers.push((ledger, record)),
                     Err(error) => {
                         *unreadable += 1;
-                        tracing::warn!(%ledger, %error, "a ledger's record cannot be understood; whether it lacks copies is not known");
+                        tracing::warn!(%ledger, %error, "could not decode a ledger's metadata; skipping the ledger, which may be \
+                             under-replicated");
                     }
                 }
             }

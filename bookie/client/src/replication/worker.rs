@@ -1,6 +1,6 @@
-//! The worker of one process: takes marked ledgers, one at a time, and repairs them.
+//! Runs a process's replication worker, which repairs under-replicated ledgers one at a time.
 //!
-//! It begins with its own [`Share`], and then helps with those of others.
+//! The worker starts with the ledgers in its own [`Share`], and then helps with those of other workers.
 
 use super::Settings;
 use super::copy::CopyError;
@@ -23,25 +23,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Marks are looked through at least so often, whatever the watch says.
+/// Maximum interval between scans of the under-replicated ledgers, even if the watch reports no change.
 const LOOK_INTERVAL: Duration = Duration::from_secs(30);
-/// Pause before a ledger is tried again that another worker has locked.
+/// Delay before retrying a ledger that another worker has locked.
 const BUSY_PAUSE: Duration = Duration::from_secs(10);
-/// One of many workers leaves the shares of others to them after so many tries in vain.
+/// Maximum number of unsuccessful attempts per scan on ledgers in other workers' shares. The limit applies
+/// only in large clusters.
 const MISSES_MAX: usize = 2;
-/// After the metadata store failed.
+/// Delay before a retry after a metadata store error.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A replication worker, which locks and repairs under-replicated ledgers one at a time.
 pub(crate) struct Worker {
     client: Client,
     queue: Queue,
     me: BookieId,
     pub(crate) session: Session,
     metrics: Arc<Metrics>,
-    /// Limits the rate of copying.
+    /// The throttle for the bytes that this worker copies.
     limiter: Mutex<RateLimiter>,
-    /// How long the writer of an open ledger has to leave a lost bookie by itself.
+    /// Time that the writer of an open ledger gets to replace a lost bookie before the worker recovers the
+    /// ledger.
     grace: Duration,
     jobs: Jobs,
     lists: Mutex<BTreeMap<BookieId, Support>>,
@@ -70,18 +72,21 @@ impl Worker {
         }
     }
 
-    /// Works until cancelled. A cancelled repair has done no harm; its lock ends with the lease.
+    /// Repairs ledgers until cancelled. Cancelling a repair is safe, and its lock is released when the lease
+    /// ends.
     pub(crate) async fn run(&mut self) {
         let directory = self.client.directory().clone();
         let mut bookies = directory.now();
         loop {
-            // Whatever woke this: what has changed must be noticed by the next look.
+            // The bookies are compared on every iteration, so that a change is noticed regardless of what
+            // woke the loop.
             let before = std::mem::replace(&mut bookies, directory.now());
             if before != bookies {
                 self.jobs.on_bookies_changed(self.now());
             }
             let share = Share::of(&self.me, &bookies);
-            // Every mark and lock would be sent to each of many workers: they look in turns instead.
+            // In a large cluster, watches would send every mark and lock event to every worker, so the
+            // workers poll instead.
             match share.is_one_of_many() {
                 true => self.take_turn(share, &bookies).await,
                 false => self.follow(share, &bookies).await,
@@ -89,14 +94,14 @@ impl Worker {
         }
     }
 
-    /// Looks through the marks once, and waits for its next turn.
+    /// Processes the under-replicated ledgers once, and then sleeps for this worker's polling interval.
     async fn take_turn(&mut self, share: Share, bookies: &Bookies) {
         let begun = self.now();
         let stuck = match self.look(share).await {
             Some(Looked::Through { marked, repaired: 0 }) => marked,
             _ => 0,
         };
-        // Workers that have started together drift apart.
+        // The jitter spreads out workers that started at the same time.
         let percent = 50 + self.client.env().random.below(100) as u32;
         let turn = |stuck| {
             self.clock_sleep((begun + share.look_interval(stuck) * percent / 100).saturating_sub(self.now()))
@@ -107,7 +112,8 @@ impl Worker {
         }
     }
 
-    /// Looks through the marks whenever one changes or is due, until there are other bookies.
+    /// Processes the under-replicated ledgers whenever a mark changes or a retry is due. Returns when the set
+    /// of bookies changes or the watch ends.
     async fn follow(&mut self, share: Share, bookies: &Bookies) {
         let mut watch = self.queue.watch();
         loop {
@@ -125,16 +131,17 @@ impl Worker {
                 event = watch.next() => if event.is_none() { return self.clock_sleep(RETRY).await },
                 () = self.clock_sleep(due) => {}
             }
-            // Marks come in bursts; whatever has gathered is seen by the same look.
+            // Marks arrive in bursts, so the pending events are drained and handled by a single scan.
             while let Some(Some(_)) = futures::FutureExt::now_or_never(watch.next()) {}
         }
     }
 
-    /// `None` after a failure and a pause.
+    /// Processes the under-replicated ledgers once. After a metadata error, logs it, sleeps for the retry
+    /// delay and returns `None`.
     async fn look(&mut self, share: Share) -> Option<Looked> {
         let looked = self.look_through(share).await;
         if let Err(error) = &looked {
-            tracing::warn!(%error, "cannot look for ledgers that lack copies");
+            tracing::warn!(%error, "could not process the under-replicated ledgers; retrying");
             self.clock_sleep(RETRY).await;
         }
         looked.ok()
@@ -148,7 +155,7 @@ impl Worker {
         self.client.env().clock.sleep(duration)
     }
 
-    /// Tries the marked ledgers whose time has come.
+    /// Attempts to repair each under-replicated ledger that is not in backoff.
     async fn look_through(&mut self, share: Share) -> Result<Looked, MetadataError> {
         if self.queue.is_disabled().await? {
             return Ok(Looked::Disabled);
@@ -158,7 +165,7 @@ impl Worker {
         let now = self.now();
         let mut due: Vec<LedgerId> =
             marked.iter().copied().filter(|ledger| self.jobs.is_due(now, *ledger)).collect();
-        // Workers that all began with the same ledger would wait for each other.
+        // The shuffle keeps workers from all contending for the same ledger.
         self.client.env().random.shuffle(&mut due);
         due.sort_by_key(|ledger| !share.has(*ledger));
         self.jobs.sort(&mut due);
@@ -181,9 +188,10 @@ impl Worker {
         Ok(Looked::Through { marked: marked.len(), repaired })
     }
 
-    /// Whether it was repaired here.
+    /// Locks one ledger and attempts to repair it. Returns whether this worker completed the repair.
     async fn work_on(&mut self, ledger: LedgerId, lease: LeaseId) -> Result<bool, MetadataError> {
-        // The list may be old, and a lock takes two writes.
+        // The list of marks may be stale, and reading the mark is cheaper than the two writes that a lock
+        // needs.
         if self.queue.get(ledger).await?.is_none() {
             return Ok(false);
         }
@@ -192,12 +200,13 @@ impl Worker {
             return Ok(false);
         }
         let mut is_repaired = false;
-        // Read under the lock: an older one may be done already.
+        // The mark is read again under the lock, because another worker may have just finished the repair.
         if let Some((mark, version)) = self.queue.get(ledger).await? {
             let draining = drain::draining(self.client.metadata_store()).await?;
             let draining: Vec<BookieId> = draining.into_iter().collect();
-            // The auditor may know of a lost bookie before this process does. A stopping bookie still answers
-            // for a while, and the mark would be removed because its copies look sound.
+            // The auditor may notice a lost bookie before this process does, so the registrations are
+            // refreshed. Otherwise a bookie that is shutting down but still responding would appear healthy,
+            // and the mark would be removed.
             let known = self.client.directory().now();
             let is_gone = |name: &String| BookieId::new(name).is_ok_and(|id| !known.is_registered(&id));
             if mark.replicas.is_empty() || !mark.replicas.iter().all(is_gone) {
@@ -222,11 +231,12 @@ impl Worker {
             };
             let repaired = tokio::select! {
                 repaired = repair.run(on_plan) => repaired,
-                // Another worker may take the ledger now.
+                // Losing the lease releases the lock, so another worker may now repair the ledger.
                 () = self.session.lost() => return Ok(false),
             };
             match repaired {
-                // The mark stays, and the ledger is due at once.
+                // The drain requests changed during the repair, so the mark stays and the ledger is checked
+                // again immediately.
                 Ok(Repaired::Complete) if self.is_changed(&draining).await? => self.jobs.done(ledger),
                 Ok(Repaired::Complete) => {
                     if self.queue.unmark(ledger, version).await? {
@@ -243,7 +253,8 @@ impl Worker {
         self.queue.unlock(ledger, lease).await.map(|()| is_repaired)
     }
 
-    /// Whether operators want other bookies emptied than when a repair began: it may have put its copies on one of them.
+    /// Returns whether the set of draining bookies has changed since the repair started. If so, the repair
+    /// may have copied entries to a bookie that is now draining.
     async fn is_changed(&self, draining: &[BookieId]) -> Result<bool, MetadataError> {
         Ok(!drain::draining(self.client.metadata_store()).await?.iter().eq(draining))
     }
@@ -254,17 +265,21 @@ impl Worker {
         self.metrics.deferred.add(1);
         match error {
             RepairError::Copy(CopyError::Unreadable { .. }) => {
-                tracing::error!(%ledger, %error, ?pause, "a ledger cannot be given its copies: bring back a bookie that has them");
+                tracing::error!(%ledger, %error, ?pause, "could not re-replicate a ledger because an entry has no readable replica; retrying, \
+                     but a bookie that stores the entry must be brought back");
             }
-            _ => tracing::warn!(%ledger, %error, ?pause, "a ledger lacks copies still; trying again"),
+            _ => {
+                tracing::warn!(%ledger, %error, ?pause, "could not re-replicate a ledger; retrying after a backoff")
+            }
         }
     }
 }
 
-/// What a look through the marks came to.
+/// The outcome of one pass over the under-replicated ledgers.
 enum Looked {
-    /// Numbers of ledgers.
+    /// The pass finished. `marked` ledgers were under-replicated, and this worker repaired `repaired` of
+    /// them.
     Through { marked: usize, repaired: usize },
-    /// An operator has stopped all re-replication.
+    /// An operator has disabled re-replication for the cluster.
     Disabled,
 }

@@ -1,4 +1,5 @@
-//! A few real bookies with the metadata store in memory, and what the tests do with ledgers over and over.
+//! Provides a test cluster of real bookies with an in-memory metadata store, and helpers for common ledger
+//! operations.
 
 use crate::proxy::Proxy;
 use bytes::{Bytes, BytesMut};
@@ -44,30 +45,33 @@ impl Cluster {
         Self { client: Self::client(&bookies.metadata).await, bookies }
     }
 
-    /// Removes all that a stopped bookie has stored.
+    /// Deletes all data directories of a stopped bookie.
     pub(crate) fn lose_disk(&self, number: usize) {
-        std::fs::remove_dir_all(self.dir_of(number)).expect("its directories");
+        std::fs::remove_dir_all(self.dir_of(number)).expect("the bookie's directories can be removed");
     }
 
-    /// Removes all that a stopped bookie has stored, and that the cluster knows it.
+    /// Deletes a stopped bookie's data directories and its cookie in the metadata store.
     pub(crate) async fn wipe(&self, number: usize) {
         self.lose_disk(number);
         let cookie = magnetar_common::layout::cookie(&Bookies::id(number));
-        self.metadata.delete(&cookie, Expect::Any).await.expect("its cookie");
+        self.metadata.delete(&cookie, Expect::Any).await.expect("the bookie's cookie can be deleted");
     }
 
-    /// Changes a byte of the only place where a stopped bookie's entry logs hold these bytes.
+    /// Finds `bytes` in a stopped bookie's entry logs, where they must occur only once, and corrupts one
+    /// byte.
     pub(crate) fn damage(&self, number: usize, bytes: &[u8]) {
-        for file in std::fs::read_dir(self.dir_of(number).join("ledgers")).expect("its directory") {
+        for file in
+            std::fs::read_dir(self.dir_of(number).join("ledgers")).expect("the ledger directory is readable")
+        {
             let path = file.expect("a file").path();
-            let mut content = std::fs::read(&path).expect("its content");
+            let mut content = std::fs::read(&path).expect("the entry log is readable");
             if let Some(at) = content.windows(bytes.len()).position(|window| window == bytes) {
                 content[at] ^= 1;
                 std::fs::write(&path, content).expect("written");
                 return;
             }
         }
-        panic!("the bytes are nowhere");
+        panic!("no entry log contains the bytes to corrupt");
     }
 
     pub(crate) async fn client(metadata: &SharedMetadata) -> Client {
@@ -82,7 +86,7 @@ impl Cluster {
         self.running().find(|bookie| bookie.id() == id).expect("running")
     }
 
-    /// Sends clients that connect from now on through a proxy.
+    /// Routes new client connections to the bookie through a fault-injecting proxy.
     pub(crate) async fn proxy(&self, bookie: usize) -> Proxy {
         self.proxy_before(self.bookie(bookie).id()).await
     }
@@ -91,7 +95,7 @@ impl Cluster {
         Proxy::before(bookie, self.named(bookie).local_addr(), &self.metadata).await
     }
 
-    /// Puts the metadata store back to what it was when this was given, while the bookies keep what they have.
+    /// Restores the metadata store from `backup`, while the bookies keep their data.
     pub(crate) async fn restore(&mut self, backup: SharedMetadata) {
         for number in 0..self.count() {
             self.stop(number).await;
@@ -103,25 +107,30 @@ impl Cluster {
         }
     }
 
-    /// What [`restore`](Self::restore) takes: everything but what is bound to leases.
+    /// Copies every metadata key that is not attached to a lease, for use with [`restore`](Self::restore).
     pub(crate) async fn backup(&self) -> SharedMetadata {
         let backup: SharedMetadata = Arc::new(MemoryStore::new());
-        for (key, value) in self.metadata.scan("/", None, usize::MAX).await.expect("all keys") {
+        for (key, value) in
+            self.metadata.scan("/", None, usize::MAX).await.expect("the metadata store can be scanned")
+        {
             if value.lease.is_none() {
-                backup.put(&key, value.bytes, Expect::Missing).await.expect("a copy");
+                backup
+                    .put(&key, value.bytes, Expect::Missing)
+                    .await
+                    .expect("the key can be copied to the backup");
             }
         }
         backup
     }
 
-    /// Gives a bookie another copy of an entry, of the same length, whose digest is wrong.
+    /// Overwrites an entry on one bookie with a replica that has the same length but a wrong digest.
     pub(crate) async fn overwrite(&self, bookie: &BookieId, ledger: LedgerId, entry: u64) {
         let header =
             BodyHeader { ledger_id: ledger, entry_id: EntryId(entry), last_add_confirmed: None, length: 1 };
         self.add(bookie, &header, &payload(entry), b"something else").await;
     }
 
-    /// Gives a bookie an entry, past the client.
+    /// Writes an entry directly to one bookie, bypassing the ledger client.
     pub(crate) async fn give(&self, bookie: &BookieId, header: &BodyHeader, payload: &[u8]) {
         self.add(bookie, header, payload, payload).await;
     }
@@ -135,13 +144,13 @@ impl Cluster {
         v2::encode_add_header(&key, Flags::RECOVERY_WRITE, sealed.as_ref(), payload.len(), &mut out);
         out.extend_from_slice(payload);
         socket.write_all(&out).await.expect("sent");
-        let mut answer = vec![0; socket.read_u32().await.expect("an answer") as usize];
-        socket.read_exact(&mut answer).await.expect("all of it");
-        let answer = v2::decode_response(answer.into()).expect("an answer to an add");
+        let mut answer = vec![0; socket.read_u32().await.expect("the bookie responds") as usize];
+        socket.read_exact(&mut answer).await.expect("the response is complete");
+        let answer = v2::decode_response(answer.into()).expect("the add response is valid");
         assert!(matches!(answer, Response::Add { code: Code::Ok, .. }), "{answer:?}");
     }
 
-    /// Whether one bookie has an entry, asked past the client.
+    /// Returns whether a bookie stores an entry. Reads directly from the bookie, bypassing the ledger client.
     pub(crate) async fn holds(&self, bookie: usize, ledger: LedgerId, entry: u64) -> bool {
         let mut socket =
             tokio::net::TcpStream::connect(self.bookie(bookie).local_addr()).await.expect("a connection");
@@ -150,24 +159,26 @@ impl Cluster {
         let read = Request::Read { ledger_id: ledger, entry_id, flags: Flags::NONE, master_key: None };
         v2::encode_request(&read, &mut out);
         socket.write_all(&out).await.expect("sent");
-        let mut answer = vec![0; socket.read_u32().await.expect("an answer") as usize];
-        socket.read_exact(&mut answer).await.expect("all of it");
-        let answer = v2::decode_response(answer.into()).expect("an answer to a read");
+        let mut answer = vec![0; socket.read_u32().await.expect("the bookie responds") as usize];
+        socket.read_exact(&mut answer).await.expect("the response is complete");
+        let answer = v2::decode_response(answer.into()).expect("the read response is valid");
         matches!(answer, Response::Read { code: Code::Ok, .. })
     }
 
-    /// The running bookies that no segment of the ledger names.
+    /// Returns the running bookies that are in none of the ledger's ensembles.
     pub(crate) async fn spares_of(&self, ledger: LedgerId) -> Vec<BookieId> {
         let record = self.client.metadata(ledger).await.expect("metadata");
         let running = self.running().map(|bookie| bookie.id().clone());
         running.filter(|id| !record.segments.values().any(|ensemble| ensemble.contains(id))).collect()
     }
 
-    /// Stops the bookie in the first slot of the last segment; gives its number.
+    /// Stops the bookie in the first slot of the ledger's last ensemble, and returns its index.
     pub(crate) async fn stop_first_of(&mut self, writer: &Writer) -> usize {
         let record = self.client.metadata(writer.id()).await.expect("metadata");
         let first = &record.last_segment().1[0];
-        let number = (0..self.count()).find(|number| Bookies::id(*number) == *first).expect("one of these");
+        let number = (0..self.count())
+            .find(|number| Bookies::id(*number) == *first)
+            .expect("the bookie belongs to this cluster");
         self.stop(number).await;
         number
     }

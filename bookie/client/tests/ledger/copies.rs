@@ -1,4 +1,4 @@
-//! What happens to a payload's bytes between the caller and the sockets: nothing.
+//! Tests that a payload is not copied between the caller and the sockets.
 
 use crate::cluster::{Cluster, confirmed, options};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use tokio::io::AsyncWrite;
 
 const PAYLOAD_BYTES: usize = 1 << 20;
 
-/// TCP that counts the bytes it takes from one stretch of memory.
+/// A TCP network that counts the bytes written directly from one memory range.
 #[derive(Clone, Default)]
 struct Watching {
     memory: Arc<OnceLock<Range<usize>>>,
@@ -26,7 +26,7 @@ struct Watching {
 }
 
 impl Watching {
-    /// `written` bytes of `bufs` were taken.
+    /// Counts how many of the first `written` bytes of `bufs` lie in the watched memory range.
     fn note(&self, bufs: &[IoSlice<'_>], mut written: usize) {
         let Some(memory) = self.memory.get() else { return };
         for buf in bufs {
@@ -101,15 +101,17 @@ async fn the_sockets_of_all_bookies_are_given_the_callers_own_bytes() {
     let mut writer = client.create(options()).await.expect("a ledger");
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
     let start = payload.as_ptr() as usize;
-    network.memory.set(start..start + PAYLOAD_BYTES).expect("set once");
+    network.memory.set(start..start + PAYLOAD_BYTES).expect("the memory range is set only once");
     writer.append(payload.clone()).expect("open");
     confirmed(&mut writer, 0).await;
-    // Two copies confirm it, and the third is on its way.
+    // Two replicas confirm the entry, so the third write may still be in progress.
     let all = async {
         while network.taken.load(Ordering::Relaxed) < 3 * PAYLOAD_BYTES {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(60), all).await.expect("every byte is the caller's");
+    tokio::time::timeout(std::time::Duration::from_secs(60), all)
+        .await
+        .expect("all three replicas are written from the caller's buffer");
     assert_eq!(network.taken.load(Ordering::Relaxed), 3 * PAYLOAD_BYTES);
 }

@@ -1,4 +1,4 @@
-//! Bookies and the metadata store at their worst.
+//! Tests ledgers under bookie and metadata store failures.
 
 use crate::cluster::{Cluster, append, confirmed, options, payload, payloads, read_all};
 use crate::silent::Silent;
@@ -7,7 +7,7 @@ use magnetar_ledger::{Client, ClientConfig, LedgerOptions, Writer};
 use magnetar_proto_base::ids::EntryId;
 use std::time::Duration;
 
-/// Every entry on every bookie of the ensemble before it is acknowledged.
+/// Returns options for an ensemble of two bookies, both of which must acknowledge every entry.
 fn all_of_two() -> LedgerOptions {
     LedgerOptions { ensemble: 2, write_quorum: 2, ack_quorum: 2, ..options() }
 }
@@ -17,7 +17,7 @@ async fn a_recovery_replaces_a_bookie_without_which_no_ack_quorum_is_left() {
     let mut cluster = Cluster::start(3).await;
     let mut writer = cluster.client.create(all_of_two()).await.expect("a ledger");
     append(&mut writer, 0..100).await;
-    // More entries than are confirmed: the recovery has something to write again.
+    // These entries stay unconfirmed, so that the recovery has entries to rewrite.
     for number in 100..150 {
         writer.append(payload(number)).expect("open");
     }
@@ -43,7 +43,8 @@ async fn a_bookie_that_comes_back_serves_its_slot_again_but_not_what_it_missed()
     append(&mut writer, 50..100).await;
     cluster.start_bookie(away).await;
     append(&mut writer, 100..150).await;
-    // Once it is reconnected, it can carry the ack quorum while another is away.
+    // After the client reconnects, the restarted bookie can complete the ack quorum while another bookie is
+    // down.
     let mut number = 150;
     while !cluster.holds(away, writer.id(), number - 1).await {
         append(&mut writer, number..number + 1).await;
@@ -64,7 +65,7 @@ async fn a_ledger_that_is_being_written_can_be_read_up_to_its_last_add_confirmed
     assert_eq!(other.open(id, b"").await.expect("a reader").last_entry(), None);
     append(&mut writer, 0..100).await;
     assert_eq!(writer.reader().last_entry(), Some(EntryId(99)));
-    // Only the entry after it tells the bookies what has been confirmed.
+    // Bookies learn that an entry is confirmed only from the next entry.
     append(&mut writer, 100..101).await;
     let reader = other.open(id, b"").await.expect("a reader");
     let last = reader.last_entry().expect("entries").0;
@@ -73,8 +74,8 @@ async fn a_ledger_that_is_being_written_can_be_read_up_to_its_last_add_confirmed
     append(&mut writer, 101..110).await;
 }
 
-/// Stops a bookie of the ensemble, and comes back when the change of the ensemble has reached the store, whose answer is
-/// lost. Gives the number of the next entry.
+/// Stops a bookie of the ensemble, and returns once the store has applied the ensemble change but lost the
+/// response. Returns the id of the next entry.
 async fn leave_a_change_in_doubt(cluster: &mut Cluster, store: &Silent, writer: &mut Writer) -> u64 {
     append(writer, 0..10).await;
     store.lose_answers_of_writes();
@@ -90,12 +91,13 @@ async fn leave_a_change_in_doubt(cluster: &mut Cluster, store: &Silent, writer: 
     }
 }
 
-/// Once the store answers again, everything up to `last` is confirmed and found.
+/// Makes the metadata store respond again, and asserts that every entry up to `last` is confirmed and
+/// readable.
 async fn is_resolved(cluster: &Cluster, store: &Silent, mut writer: Writer, last: u64) {
     store.speak();
     append(&mut writer, last + 1..last + 2).await;
     let record = cluster.client.metadata(writer.id()).await.expect("metadata");
-    assert_eq!(record.segments.len(), 2, "recorded once");
+    assert_eq!(record.segments.len(), 2, "the ensemble change is stored exactly once");
     assert_eq!(read_all(&writer.reader(), last + 1).await, payloads(last + 2));
     let recovered = cluster.client.recover(writer.id(), b"").await.expect("recovered");
     assert_eq!(recovered.last_entry(), Some(EntryId(last + 1)));
@@ -110,9 +112,9 @@ async fn nothing_that_needs_a_new_bookie_is_acknowledged_while_its_place_is_in_d
     let number = leave_a_change_in_doubt(&mut cluster, &store, &mut writer).await;
     let before = writer.last_add_confirmed();
     writer.append(payload(number)).expect("open");
-    // The bookies that are left answer within this time, many times over.
+    // The timeout is many times longer than the remaining bookies need to respond.
     let event = tokio::time::timeout(Duration::from_millis(300), writer.next()).await;
-    assert_eq!(event.ok(), None, "while the ensemble is in doubt");
+    assert_eq!(event.ok(), None, "nothing is confirmed while the outcome of the ensemble change is unknown");
     assert_eq!(writer.last_add_confirmed(), before);
     is_resolved(&cluster, &store, writer, number).await;
 }
@@ -126,6 +128,9 @@ async fn two_bookies_that_stay_go_on_while_the_place_of_the_third_is_in_doubt() 
     let number = leave_a_change_in_doubt(&mut cluster, &store, &mut writer).await;
     writer.append(payload(number)).expect("open");
     confirmed(&mut writer, number).await;
-    assert!(writer.in_flight_bytes() > 0, "the third gets it as well, once its place is known");
+    assert!(
+        writer.in_flight_bytes() > 0,
+        "entries are retained for the third bookie until the ensemble change completes"
+    );
     is_resolved(&cluster, &store, writer, number).await;
 }

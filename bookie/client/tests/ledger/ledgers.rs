@@ -1,4 +1,4 @@
-//! Writing, reading, closing, recovering, fencing and deleting.
+//! Tests writing, reading, closing, recovering, fencing and deleting ledgers.
 
 use crate::cluster::{Cluster, append, failure, options, payload, payloads, read_all};
 use magnetar_ledger::LedgerError;
@@ -46,10 +46,10 @@ async fn a_live_writer_is_fenced_by_a_recovery_and_never_acknowledged_again() {
     let reader = other.recover(writer.id(), b"").await.expect("recovered");
     assert_eq!(reader.last_entry(), Some(EntryId(9)));
     let id = writer.id();
-    writer.append(payload(10)).expect("it does not know yet");
+    writer.append(payload(10)).expect("the writer has not noticed the fence yet");
     assert_eq!(failure(&mut writer).await, LedgerError::Fenced(id));
     assert!(writer.append(payload(11)).is_err());
-    // Both agree about the end, so closing it there is no contradiction.
+    // The writer and the recovery agree on the last entry, so the writer's close succeeds.
     assert_eq!(writer.close().await.map(|closed| closed.last_entry), Ok(Some(EntryId(9))));
 }
 
@@ -75,7 +75,7 @@ async fn a_spare_bookie_takes_the_place_of_a_failed_one() {
     let before = cluster.client.metadata(writer.id()).await.expect("metadata");
     cluster.stop_first_of(&writer).await;
     append(&mut writer, 100..200).await;
-    // The change may follow the acknowledgements of the two that are left.
+    // The two remaining bookies may acknowledge the entries before the ensemble change is stored.
     let mut number = 200;
     while cluster.client.metadata(writer.id()).await.expect("metadata").segments.len() < 2 {
         append(&mut writer, number..number + 1).await;

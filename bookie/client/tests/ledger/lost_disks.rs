@@ -1,4 +1,4 @@
-//! A bookie that has lost all it had, and its way back into its place.
+//! Tests how a bookie that has lost all its data rejoins under its old id.
 
 use crate::cluster::{Cluster, append, failure, options, payload, payloads, read_all};
 use crate::proxy::ADD;
@@ -15,7 +15,8 @@ use magnetar_proto_bookkeeper::underreplication::{Mark, mark_path};
 use magnetar_test_bookies::Bookies;
 use std::time::Duration;
 
-/// A bug: `forget` waited for copies that no bookie could take, and the cookie had to be removed by hand.
+/// Regression test: `forget` waited for replicas that no bookie could accept, so the cookie had to be deleted
+/// manually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bookie_whose_disk_is_lost_comes_back_once_somebody_has_said_so() {
     let mut cluster = Cluster::start(3).await;
@@ -25,29 +26,39 @@ async fn a_bookie_whose_disk_is_lost_comes_back_once_somebody_has_said_so() {
     let (ledgers, lost) = ([closed, open.id()], Bookies::id(0));
     for ledger in ledgers {
         for bookie in [1, 2] {
-            until("a copy", async || cluster.holds(bookie, ledger, 29).await).await;
+            until("the bookie stores the entry", async || cluster.holds(bookie, ledger, 29).await).await;
         }
     }
-    let refused = readmission::allow(&cluster.metadata, &lost).await.expect_err("it runs");
+    let refused =
+        readmission::allow(&cluster.metadata, &lost).await.expect_err("the bookie is still running");
     assert!(refused.to_string().contains("stop it first"), "{refused}");
     cluster.stop(0).await;
     cluster.lose_disk(0);
     let client = Cluster::client(&cluster.metadata).await;
     assert!(matches!(readmission::readmit(&client, &lost).await, Ok(None)), "the loss was not confirmed");
-    readmission::allow(&cluster.metadata, &lost).await.expect("known, and gone");
+    readmission::allow(&cluster.metadata, &lost).await.expect("the bookie is known and stopped");
     let refused = cluster.start_bookie_if(0, Box::new(|_| Box::pin(async { Ok(()) }))).await;
-    assert!(refused.is_err(), "only after its ledgers are settled");
+    assert!(refused.is_err(), "the bookie must not start before its ledgers are recovered");
     assert!(matches!(readmission::readmit(&client, &lost).await, Ok(Some(2))));
     let record = cluster.client.metadata(open.id()).await.expect("metadata");
-    assert!(matches!(record.state, LedgerState::Closed { .. }), "before it could deny an entry");
-    assert!(!readmission::is_allowed(&cluster.metadata, &lost).await.expect("read"), "it is said once");
+    assert!(
+        matches!(record.state, LedgerState::Closed { .. }),
+        "the ledger is closed before the empty bookie can report an entry as absent"
+    );
+    assert!(
+        !readmission::is_allowed(&cluster.metadata, &lost).await.expect("read"),
+        "readmission consumes the confirmation"
+    );
     cluster.start_bookie(0).await;
 
     let recovery = recovering(&cluster, 0, impatient()).await;
     for ledger in ledgers {
         until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
         let record = assert_complete(&cluster, ledger).await;
-        assert!(record.segments.values().all(|ensemble| ensemble.contains(&lost)), "in its place");
+        assert!(
+            record.segments.values().all(|ensemble| ensemble.contains(&lost)),
+            "the bookie stays in its ensembles"
+        );
         let reader = cluster.client.open(ledger, b"").await.expect("closed");
         assert_eq!(read_all(&reader, 29).await, payloads(30));
     }
@@ -59,8 +70,8 @@ async fn what_was_said_of_lost_data_holds_for_these_data_only() {
     let mut cluster = Cluster::start(3).await;
     let bookie = Bookies::id(0);
     cluster.stop(0).await;
-    readmission::allow(&cluster.metadata, &bookie).await.expect("known, and gone");
-    // The same name, begun anew by other means.
+    readmission::allow(&cluster.metadata, &bookie).await.expect("the bookie is known and stopped");
+    // The bookie restarts under the same id with a new cookie, without going through readmission.
     cluster.wipe(0).await;
     cluster.start_bookie(0).await;
     cluster.stop(0).await;
@@ -69,22 +80,22 @@ async fn what_was_said_of_lost_data_holds_for_these_data_only() {
     assert!(matches!(readmission::readmit(&client, &bookie).await, Ok(None)));
     let stranger = magnetar_proto_bookkeeper::BookieId::new("stranger").expect("an id");
     let unknown = readmission::allow(&cluster.metadata, &stranger).await.expect_err("unknown");
-    assert!(unknown.to_string().ends_with("it knows bookie-0, bookie-1, bookie-2"), "{unknown}");
+    assert!(unknown.to_string().ends_with("known bookies: bookie-0, bookie-1, bookie-2"), "{unknown}");
     assert!(names::cookie(&cluster.metadata, &bookie).await.is_ok());
 }
 
-/// Of three bookies one had missed the fence and one had forgotten it: a quorum for a writer that had slept through the end of
-/// its ledger.
+/// Regression test: one of three bookies had missed the fence and another had lost it with its disk. Together
+/// they formed an ack quorum for a writer that was paused while its ledger was closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_writer_that_slept_since_its_ledger_was_closed_finds_no_quorum_of_forgetful_bookies() {
     let mut cluster = Cluster::start(3).await;
-    // The bookie that still has the entry answers last.
+    // The proxy makes the bookie that still has its data respond last.
     let slow = cluster.proxy(1).await;
     let sleeper = Cluster::client(&cluster.metadata).await;
     let mut writer = sleeper.create(options()).await.expect("a ledger");
     append(&mut writer, 0..10).await;
     for bookie in 0..3 {
-        until("a copy", async || cluster.holds(bookie, writer.id(), 9).await).await;
+        until("the bookie stores the entry", async || cluster.holds(bookie, writer.id(), 9).await).await;
     }
     cluster.stop(2).await;
     let other = Cluster::client(&cluster.metadata).await;
@@ -92,17 +103,18 @@ async fn a_writer_that_slept_since_its_ledger_was_closed_finds_no_quorum_of_forg
     cluster.start_bookie(2).await;
     cluster.stop(0).await;
     cluster.lose_disk(0);
-    readmission::allow(&cluster.metadata, &Bookies::id(0)).await.expect("known, and gone");
+    readmission::allow(&cluster.metadata, &Bookies::id(0)).await.expect("the bookie is known and stopped");
     let client = Cluster::client(&cluster.metadata).await;
     assert!(matches!(readmission::readmit(&client, &Bookies::id(0)).await, Ok(Some(1))));
     cluster.start_bookie(0).await;
     slow.faults.delay(ADD, Duration::from_secs(1));
-    writer.append(payload(10)).expect("it does not know yet");
+    writer.append(payload(10)).expect("the writer has not noticed the fence yet");
     failure(&mut writer).await;
     assert_eq!(writer.reader().last_entry().map(|last| last.0), Some(9), "nothing more was acknowledged");
 }
 
-/// Apache's bookies over DbLedgerStorage: each attempt waited for an answer that never came.
+/// Regression test: Apache bookies with DbLedgerStorage never respond to the request for their entry list, so
+/// every repair attempt timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bookie_that_never_tells_what_it_holds_is_given_everything() {
     let mut cluster = Cluster::start(3).await;
@@ -111,7 +123,8 @@ async fn a_bookie_that_never_tells_what_it_holds_is_given_everything() {
     let mute = cluster.proxy(3).await;
     mute.faults.tell_nothing();
     let one = LedgerOptions { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..options() };
-    // On the mute one alone: what it has need not come from another one.
+    // This ledger is stored only on the bookie that cannot list its entries, so its repair must succeed
+    // without another source.
     let alone = loop {
         let ledger = written(&cluster, one.clone(), 5).await;
         let record = cluster.client.metadata(ledger).await.expect("metadata");
@@ -146,7 +159,8 @@ async fn a_bookie_that_never_tells_what_it_holds_is_given_everything() {
     assert!(cluster.metadata.get(&layout::bookie(&Bookies::id(3))).await.expect("read").is_some());
 }
 
-/// What it holds under the number passed for copies, and readers got another topic's messages.
+/// Regression test: entries of an older ledger with the same id were mistaken for replicas, and readers
+/// received another topic's messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bookie_that_holds_an_older_ledger_of_the_same_number_is_given_no_copies() {
     let mut cluster = Cluster::start(3).await;
@@ -159,7 +173,7 @@ async fn a_bookie_that_holds_an_older_ledger_of_the_same_number_is_given_no_copi
     cluster.stop(0).await;
     let recovery = recovering(&cluster, 1, impatient()).await;
     let put_off = async || recovery.metrics().render().contains("replication_worker_ledgers_waiting 1");
-    until("put off", put_off).await;
+    until("the repair is postponed", put_off).await;
     let record = cluster.client.metadata(ledger).await.expect("metadata");
     assert!(!record.last_segment().1.contains(&Bookies::id(3)), "{record:?}");
     cluster.start_bookie(4).await;

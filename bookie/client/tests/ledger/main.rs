@@ -1,4 +1,5 @@
-//! The ledger from outside, as one program, over real bookies on sockets. Its machines under faults: `tests/sim`.
+//! Tests the ledger client through its public API, against real bookies over sockets. `tests/sim` tests the
+//! protocol state machines under injected faults.
 
 mod cluster;
 mod copies;

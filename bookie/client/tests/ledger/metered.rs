@@ -1,4 +1,5 @@
-//! A metadata store that takes time as etcd does, and counts what etcd would be asked and would send.
+//! Provides a metadata store that simulates etcd's latency, and counts the requests and bytes that etcd would
+//! handle.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,14 +10,14 @@ use magnetar_common::metadata::{Lease, MemoryStore, MetadataStore, Op, Result, V
 
 const READ: Duration = Duration::from_millis(1);
 const WRITE: Duration = Duration::from_millis(2);
-/// Revisions and framing of a key in an answer or an event.
+/// Bytes of revisions and framing that etcd adds to each key in a response or watch event.
 const KEY_OVERHEAD: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) reads: usize,
     pub(crate) writes: usize,
-    /// Answers, and events to every watch.
+    /// Total bytes of responses and of the events sent to all watches.
     pub(crate) bytes_out: usize,
 }
 
@@ -31,7 +32,7 @@ impl Metered {
         Arc::new(Metered { inner, clock, traffic: Mutex::default() })
     }
 
-    /// Since the last call.
+    /// Returns the traffic since the previous call, and resets the counters.
     pub(crate) fn take_traffic(&self) -> Traffic {
         std::mem::take(&mut self.traffic.lock().unwrap())
     }
@@ -85,7 +86,7 @@ impl MetadataStore for Metered {
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
         Box::pin(async move {
             self.clock.sleep(WRITE).await;
-            // One that is refused goes through etcd's log as well.
+            // A rejected transaction counts as a write, because it also goes through etcd's log.
             self.traffic.lock().unwrap().writes += 1;
             let events: usize = ops.iter().map(|op| self.event_bytes(op)).sum();
             let versions = self.inner.transact(ops).await?;

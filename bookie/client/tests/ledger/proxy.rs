@@ -1,4 +1,4 @@
-//! A bookie's network gone wrong: stands between the clients and one bookie, and does to requests what a test says.
+//! Provides a proxy between the clients and one bookie, which delays or drops requests as a test specifies.
 
 use magnetar_common::bookies::{ServiceInfo, register};
 use magnetar_common::clock::{Clock, SystemClock};
@@ -13,21 +13,23 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Opcodes of protocol version 2.
+/// The add opcode of protocol version 2. The read opcodes follow.
 pub(crate) const ADD: u8 = 1;
 pub(crate) const READ: u8 = 2;
 pub(crate) const BATCH_READ: u8 = 7;
 
-/// What happens to requests.
+/// The faults that the proxy injects, and its request counters.
 #[derive(Default)]
 pub(crate) struct Faults {
-    /// Milliseconds before a request is passed on, by its opcode.
+    /// The delay in milliseconds before a request is forwarded, indexed by opcode.
     delays_ms: [AtomicU64; 8],
-    /// The opcode that ends the connection, as for an old bookie that does not know it; 0 is none.
+    /// The opcode on which the proxy closes the connection, like an old bookie that does not support it. 0
+    /// disables this fault.
     unknown: AtomicU64,
-    /// Questions of protocol version 3 get no answer, as from Apache's bookies over DbLedgerStorage to that for their lists.
+    /// Whether protocol version 3 requests are dropped, as Apache bookies with DbLedgerStorage drop requests
+    /// for entry lists.
     mute: AtomicBool,
-    /// How many requests came, by opcode.
+    /// Number of requests received, indexed by opcode.
     seen: [AtomicU64; 8],
 }
 
@@ -50,14 +52,15 @@ impl Faults {
     }
 }
 
-/// Registered in the bookie's place for as long as this lives.
+/// A fault-injecting proxy, which is registered under the bookie's id until it is dropped.
 pub(crate) struct Proxy {
     pub(crate) faults: Arc<Faults>,
     _lease: Lease,
 }
 
 impl Proxy {
-    /// Sends the clients of `bookie`, which serves at `target`, through a proxy.
+    /// Starts a proxy for the bookie that listens on `target`, and registers it so that clients connect to
+    /// the proxy.
     pub(crate) async fn before(bookie: &BookieId, target: SocketAddr, metadata: &SharedMetadata) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
@@ -86,7 +89,8 @@ async fn serve(client: TcpStream, target: SocketAddr, faults: Arc<Faults>) {
     }
 }
 
-/// Requests stay in order; each waits for its own delay, not for those before it.
+/// Forwards requests to the bookie in order. Each request's delay counts from its own arrival, so delays do
+/// not accumulate.
 async fn requests(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -112,7 +116,7 @@ async fn requests(
         };
         tokio::select! {
             () = sleep => {}
-            // `read` is cancel-safe where `read_exact` is not.
+            // This uses `read` because `read_exact` is not cancel-safe.
             count = from.read(&mut head[filled..]) => {
                 let count = count?;
                 if count == 0 {
@@ -127,7 +131,8 @@ async fn requests(
                 let mut frame = head.to_vec();
                 frame.resize(head.len() + rest, 0);
                 from.read_exact(&mut frame[head.len()..]).await?;
-                // The tag of a protobuf message's first field; packets of version 2 begin with a 0 or a 2.
+                // A version 3 request starts with 0x0a, the tag of protobuf field 1. Version 2 packets start
+                // with 0 or 2.
                 if head[4] == 0x0a && faults.mute.load(Ordering::SeqCst) {
                     continue;
                 }

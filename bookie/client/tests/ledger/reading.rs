@@ -1,4 +1,4 @@
-//! Reading from bookies that are damaged, old or slow.
+//! Tests reads from bookies that are corrupt, outdated or slow.
 
 use crate::cluster::{Cluster, append, options, payload, payloads, read_all};
 use crate::proxy::{BATCH_READ, READ};
@@ -13,12 +13,13 @@ async fn a_damaged_copy_is_reported_and_never_given() {
     let id = writer.id();
     append(&mut writer, 0..200).await;
     writer.close().await.expect("closed");
-    // On the bookie that is asked first, and on another one.
+    // The test corrupts replicas on the bookie that is read first and on the next one.
     let record = cluster.client.metadata(id).await.expect("metadata");
     let ensemble = record.last_segment().1.to_vec();
     let first = ensemble[usize::try_from(id.0 % 3).expect("small")].clone();
     let second = ensemble[usize::try_from((id.0 + 1) % 3).expect("small")].clone();
-    // What is overwritten must be there: of two copies the later one counts.
+    // The original entries must arrive before they are overwritten, because a bookie keeps the later of two
+    // writes.
     for bookie in 0..3 {
         while !cluster.holds(bookie, id, 199).await {
             tokio::task::yield_now().await;
@@ -41,14 +42,21 @@ async fn a_damaged_copy_is_reported_and_never_given() {
     assert_eq!(bad, expected);
     assert!(told.total >= 3, "{told:?}");
 
-    // With no good copy left, the error says so, and says nothing of absence.
+    // When no valid replica is left, the read must fail as unreadable, not as a missing entry.
     for bookie in &ensemble {
         cluster.overwrite(bookie, id, 5).await;
     }
     let reader = Cluster::client(&cluster.metadata).await.open(id, b"").await.expect("a reader");
     let error = reader.read(EntryId(5), EntryId(5), 1 << 20).await.err();
     assert!(matches!(error, Some(LedgerError::Unreadable { .. })), "{error:?}");
-    assert_eq!(reader.read(EntryId(0), EntryId(9), 1 << 20).await.expect("those before it").len(), 5);
+    assert_eq!(
+        reader
+            .read(EntryId(0), EntryId(9), 1 << 20)
+            .await
+            .expect("the entries before the corrupt one are readable")
+            .len(),
+        5
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,17 +67,17 @@ async fn many_entries_come_with_one_request_and_one_by_one_from_a_bookie_that_kn
     let one = LedgerOptions { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..options() };
     let mut writer = client.create(one.clone()).await.expect("a ledger");
     append(&mut writer, 0..5_000).await;
-    // The bookie was asked whether it knows ledgers of the new one's number and of those to come.
+    // Creating the ledger already sent reads, which checked that its id and later ids are unused.
     let before = proxy.faults.seen(READ);
     let reader = writer.reader();
     assert_eq!(read_all(&reader, 4_999).await, payloads(5_000));
     let (batches, singles) = (proxy.faults.seen(BATCH_READ), proxy.faults.seen(READ) - before);
     assert!((1..10).contains(&batches) && singles == 0, "{batches} batches, {singles} singles");
 
-    // Only the entry after them tells the bookie that they are confirmed.
+    // The bookie learns that these entries are confirmed only from the next entry.
     append(&mut writer, 5_000..5_001).await;
-    // An old bookie closes the connection. A client that has not met it before finds out by itself, and its writer,
-    // which has a connection of its own, notices nothing.
+    // An old bookie closes the connection on a batch read. A new client must detect this and fall back to
+    // single reads, without affecting its writer, which uses a separate connection.
     proxy.faults.close_on(BATCH_READ);
     let other = Cluster::client(&cluster.metadata).await;
     let mut busy = other.create(one).await.expect("a ledger");
@@ -78,7 +86,7 @@ async fn many_entries_come_with_one_request_and_one_by_one_from_a_bookie_that_kn
     let last = reader.last_entry().expect("entries");
     assert_eq!(read_all(&reader, last.0).await, payloads(last.0 + 1));
     append(&mut busy, 10..20).await;
-    assert_eq!(proxy.faults.seen(BATCH_READ), batches + 1, "asked once");
+    assert_eq!(proxy.faults.seen(BATCH_READ), batches + 1, "the client tries a batch read only once");
     assert!(proxy.faults.seen(READ) > last.0);
 }
 
@@ -95,7 +103,7 @@ async fn a_second_replica_is_asked_when_the_first_takes_long() {
     writer.close().await.expect("closed");
     let reader = client.open(id, b"").await.expect("a reader");
     let read = async |entry: u64| reader.read(EntryId(entry), EntryId(entry), 1).await.expect("an entry");
-    // So many that what is usual is known, and some second reads are allowed.
+    // These reads fill the latency histogram and earn the budget for some hedged reads.
     for entry in (0..100).cycle().take(400) {
         read(entry).await;
     }

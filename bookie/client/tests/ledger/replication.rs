@@ -1,4 +1,4 @@
-//! Lost copies made again, over real bookies and the metadata store in memory.
+//! Tests re-replication with real bookies and an in-memory metadata store.
 
 use crate::cluster::{Cluster, append, options, payloads, read_all};
 use crate::silent::Silent;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Without any delay.
+/// Returns settings under which a lost bookie's ledgers are repaired without any delay.
 pub(crate) fn impatient() -> Settings {
     Settings {
         lost_bookie_delay: Duration::ZERO,
@@ -37,7 +37,7 @@ pub(crate) fn undamaged() -> Damaged {
     Box::new(Vec::new)
 }
 
-/// Asks until the answer is `true`.
+/// Polls `holds` until it returns true, and panics after 300 s.
 pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
     let clock = SystemClock::default();
     let asking = async {
@@ -45,7 +45,9 @@ pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl 
             clock.sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(300), asking).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(Duration::from_secs(300), asking)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for this condition: {what}"));
 }
 
 pub(crate) async fn written(cluster: &Cluster, options: LedgerOptions, count: u64) -> LedgerId {
@@ -68,16 +70,19 @@ pub(crate) async fn is_marked(metadata: &SharedMetadata, ledger: LedgerId) -> bo
     status.marked.iter().any(|(marked, _)| *marked == ledger)
 }
 
-/// Every bookie that the record says has an entry has it, or gets it: an entry is acknowledged before its last copy is there.
+/// Waits until every entry of a closed ledger is on every bookie of its write set. Waiting is necessary
+/// because an entry is acknowledged before its last replica is stored.
 pub(crate) async fn assert_complete(cluster: &Cluster, ledger: LedgerId) -> LedgerMetadata {
     let record = cluster.client.metadata(ledger).await.expect("metadata");
-    let LedgerState::Closed { last_entry, .. } = record.state else { panic!("not closed: {record:?}") };
+    let LedgerState::Closed { last_entry, .. } = record.state else {
+        panic!("the ledger is not closed: {record:?}")
+    };
     let (size, copies) = (u64::from(record.ensemble_size), u64::from(record.write_quorum));
     for entry in 0..last_entry.map_or(0, |last| last.0 + 1) {
         let ensemble = record.ensemble_of(magnetar_proto_base::ids::EntryId(entry));
         for slot in (entry..entry + copies).map(|slot| (slot % size) as usize) {
             let number: usize = ensemble[slot].as_str()["bookie-".len()..].parse().expect("a number");
-            until("every copy", async || cluster.holds(number, ledger, entry).await).await;
+            until("every replica is stored", async || cluster.holds(number, ledger, entry).await).await;
         }
     }
     record
@@ -90,7 +95,7 @@ async fn what_a_lost_bookie_held_is_copied_and_abandoned_ledgers_are_closed() {
     let full = written(&cluster, options(), 150).await;
     let striped = written(&cluster, striped, 40).await;
     let empty = written(&cluster, options(), 0).await;
-    // Its last segment has fewer bookies than it should, and no writer that could change that.
+    // This ledger stays open, and has no active writer that could replace a lost bookie in its last ensemble.
     let mut abandoned = cluster.client.create(options()).await.expect("a ledger");
     append(&mut abandoned, 0..20).await;
     let ledgers = [full, striped, empty, abandoned.id()];
@@ -100,7 +105,10 @@ async fn what_a_lost_bookie_held_is_copied_and_abandoned_ledgers_are_closed() {
     cluster.stop(0).await;
     let lost = Bookies::id(0);
     until("marked", async || is_marked(&cluster.metadata, full).await).await;
-    assert!(names(&cluster, full, &lost).await, "there is no bookie to take its place");
+    assert!(
+        names(&cluster, full, &lost).await,
+        "the lost bookie stays in the ensemble while there is no replacement"
+    );
     cluster.start_bookie(3).await;
     for ledger in ledgers {
         until("replaced", async || !names(&cluster, ledger, &lost).await).await;
@@ -118,8 +126,8 @@ async fn what_a_lost_bookie_held_is_copied_and_abandoned_ledgers_are_closed() {
     other.stop().await;
 }
 
-/// Recovery took the ledger from its writer, which then found too few bookies for another one and stopped, although two of three
-/// had been enough for it to go on.
+/// Regression test: re-replication fenced a writer that could have continued on two of three bookies. The
+/// writer then stopped, because there were too few bookies for a new ledger.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_writer_keeps_its_ledger_until_there_are_bookies_for_the_next() {
     let mut cluster = Cluster::start(3).await;
@@ -129,20 +137,21 @@ async fn a_writer_keeps_its_ledger_until_there_are_bookies_for_the_next() {
     cluster.stop(0).await;
     let recovery = recovering(&cluster, 1, impatient()).await;
     let put_off = async || recovery.metrics().render().contains("replication_worker_ledgers_waiting 1");
-    until("put off", put_off).await;
+    until("the repair is postponed", put_off).await;
     append(&mut writer, 10..20).await;
     let record = cluster.client.metadata(ledger).await.expect("metadata");
     assert_eq!(record.state, LedgerState::Open);
 
     drop(writer);
     cluster.start_bookie(3).await;
-    until("closed and copied", async || !names(&cluster, ledger, &Bookies::id(0)).await).await;
+    until("the ledger is closed and re-replicated", async || !names(&cluster, ledger, &Bookies::id(0)).await)
+        .await;
     assert_complete(&cluster, ledger).await;
     recovery.stop().await;
 }
 
-/// A bug: a stopping bookie still said that it had everything. The mark was removed, and the ledger was not
-/// checked again for an hour.
+/// Regression test: a bookie that was shutting down still reported all its entries. The mark was removed, and
+/// the ledger was not checked again for an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bookie_that_left_unheard_and_still_answers_is_replaced() {
     let mut cluster = Cluster::start(3).await;
@@ -158,7 +167,7 @@ async fn a_bookie_that_left_unheard_and_still_answers_is_replaced() {
     let recovery =
         AutoRecovery::start(client, Bookies::id(1), impatient(), undamaged()).await.expect("started");
     until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
-    until("it answers", async || cluster.holds(0, ledger, 7).await).await;
+    until("the unregistered bookie still responds", async || cluster.holds(0, ledger, 7).await).await;
     assert!(!names(&cluster, ledger, &lost).await, "replaced");
     assert_complete(&cluster, ledger).await;
     recovery.stop().await;
@@ -181,7 +190,7 @@ async fn what_nobody_can_give_stays_marked_until_its_bookie_is_back() {
     until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
     assert_eq!(cluster.client.metadata(ledger).await, Ok(before));
     let copies = "replication_worker_NUM_ENTRIES_WRITTEN 0";
-    assert!(recovery.metrics().render().contains(copies), "it had everything");
+    assert!(recovery.metrics().render().contains(copies), "the bookie had every entry, so nothing is copied");
     recovery.stop().await;
 }
 
@@ -192,13 +201,14 @@ async fn a_wiped_bookie_under_its_old_name_gets_back_what_it_lost_and_denies_not
     let mut open = cluster.client.create(options()).await.expect("a ledger");
     append(&mut open, 0..30).await;
     let open_id = open.id();
-    // The others have everything: an entry is acknowledged by two of the three.
+    // An entry is acknowledged by two of three bookies, so the test waits until both other bookies have every
+    // entry.
     for (bookie, ledger) in [(1, closed), (2, closed), (1, open_id), (2, open_id)] {
-        until("a copy", async || cluster.holds(bookie, ledger, 29).await).await;
+        until("the bookie stores the entry", async || cluster.holds(bookie, ledger, 29).await).await;
     }
     cluster.stop(0).await;
     cluster.wipe(0).await;
-    // What it held of the open ledger can be told only by the others.
+    // Recovering the open ledger needs both other bookies, so stopping one must block the rejoin.
     cluster.stop(1).await;
     let client = Cluster::client(&cluster.metadata).await;
     let welcome = |client: Client| -> magnetar_bookie::Welcome {
@@ -211,19 +221,25 @@ async fn a_wiped_bookie_under_its_old_name_gets_back_what_it_lost_and_denies_not
     let refused = cluster.start_bookie_if(0, welcome(client)).await.expect_err("refused").to_string();
     assert!(refused.contains("under another name"), "{refused}");
     cluster.start_bookie(1).await;
-    // The next start is another process: it knows nothing of connections that failed.
+    // A restarted bookie is a new process, so it gets a new client without a history of failed connections.
     let client = Cluster::client(&cluster.metadata).await;
     cluster.start_bookie_if(0, welcome(client)).await.expect("welcome");
     let record = cluster.client.metadata(open_id).await.expect("metadata");
-    assert!(matches!(record.state, LedgerState::Closed { .. }), "before it could deny an entry");
-    assert!(open.append(payloads(1).remove(0)).is_ok(), "the writer does not know yet");
+    assert!(
+        matches!(record.state, LedgerState::Closed { .. }),
+        "the ledger is closed before the empty bookie can report an entry as absent"
+    );
+    assert!(open.append(payloads(1).remove(0)).is_ok(), "the writer has not noticed the fence yet");
     crate::cluster::failure(&mut open).await;
 
     let recovery = recovering(&cluster, 0, impatient()).await;
     for ledger in [closed, open_id] {
         until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
         let record = assert_complete(&cluster, ledger).await;
-        assert!(record.segments.values().all(|ensemble| ensemble.contains(&Bookies::id(0))), "in its place");
+        assert!(
+            record.segments.values().all(|ensemble| ensemble.contains(&Bookies::id(0))),
+            "the bookie stays in its ensembles"
+        );
         let reader = cluster.client.open(ledger, b"").await.expect("closed");
         assert_eq!(read_all(&reader, 29).await, payloads(30));
     }
@@ -248,11 +264,13 @@ async fn a_bookie_is_emptied_while_it_serves() {
         drain::progress(&cluster.metadata, &clock, &leaving).await.expect("told").is_done()
     })
     .await;
-    until("no marks", async || status(&cluster.metadata).await.expect("told").marked.is_empty()).await;
+    until("no ledger is marked", async || status(&cluster.metadata).await.expect("told").marked.is_empty())
+        .await;
     for ledger in ledgers {
         assert_complete(&cluster, ledger).await;
     }
-    let refused = drain::forget(&cluster.metadata, &clock, &leaving).await.expect_err("it runs");
+    let refused =
+        drain::forget(&cluster.metadata, &clock, &leaving).await.expect_err("the bookie is still running");
     assert!(refused.to_string().contains("stop it first"), "{refused}");
     recovery.stop().await;
     cluster.stop(0).await;
@@ -260,7 +278,8 @@ async fn a_bookie_is_emptied_while_it_serves() {
     assert!(drain::draining(&cluster.metadata).await.expect("read").is_empty());
 }
 
-/// A bug: with the old record, a reader could only say that no bookie answers.
+/// Regression test: a reader with outdated metadata failed after re-replication had moved the entries to
+/// other bookies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_from_before_finds_what_was_moved_when_its_old_bookies_are_gone() {
     let mut cluster = Cluster::start(2).await;
@@ -283,7 +302,7 @@ async fn a_record_that_names_a_bookie_without_the_entries_is_found_out() {
     let ledger = written(&cluster, options(), 25).await;
     let mut record = cluster.client.metadata(ledger).await.expect("metadata");
     let stranger = (0..4).find(|number| !record.last_segment().1.contains(&Bookies::id(*number)));
-    let stranger = stranger.expect("three of four");
+    let stranger = stranger.expect("one of the four bookies is outside the ensemble");
     record.segments.last_entry().expect("a segment").get_mut()[1] = Bookies::id(stranger);
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
     assert!(!cluster.holds(stranger, ledger, 7).await);
@@ -308,36 +327,37 @@ async fn a_record_that_names_a_bookie_without_the_entries_is_found_out() {
     recovery.stop().await;
 }
 
-/// A bug: it counted as complete, and was not checked again for a day.
+/// Regression test: an integrity check that could not list the bookie's entries counted as complete, and was
+/// not repeated for a day.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bookie_that_cannot_tell_what_it_holds_is_asked_again_soon() {
     let cluster = Cluster::start(4).await;
     let ledger = written(&cluster, options(), 25).await;
     let mut record = cluster.client.metadata(ledger).await.expect("metadata");
     let stranger = (0..4).find(|number| !record.last_segment().1.contains(&Bookies::id(*number)));
-    let stranger = stranger.expect("three of four");
+    let stranger = stranger.expect("one of the four bookies is outside the ensemble");
     record.segments.last_entry().expect("a segment").get_mut()[1] = Bookies::id(stranger);
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
     let key = layout::bookie(&Bookies::id(stranger));
     let registration = cluster.metadata.get(&key).await.expect("read").expect("registered");
-    cluster.metadata.delete(&key, Expect::Any).await.expect("its session has lapsed");
+    cluster.metadata.delete(&key, Expect::Any).await.expect("the bookie's registration can be deleted");
 
     let clock = ManualClock::new();
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
-    // It does not count as lost meanwhile.
+    // The long delay keeps the bookie from counting as lost during the test.
     let day = Duration::from_secs(24 * 3600);
     let settings = Settings { integrity_interval: day, lost_bookie_delay: day, ..Settings::default() };
     let recovery =
         AutoRecovery::start(client, Bookies::id(stranger), settings, undamaged()).await.expect("started");
     let checked = "bookie_integrity_LEDGERS_CHECKED 0\n";
-    until("a check", async || {
+    until("an integrity check has run", async || {
         clock.advance(Duration::from_secs(1));
         !recovery.metrics().render().contains(checked)
     })
     .await;
-    assert!(!is_marked(&cluster.metadata, ledger).await, "it may hold everything");
-    let lease = registration.lease.expect("a session");
+    assert!(!is_marked(&cluster.metadata, ledger).await, "an inconclusive check must not mark the ledger");
+    let lease = registration.lease.expect("the registration has a lease");
     cluster.metadata.put_ephemeral(&key, registration.bytes, Expect::Missing, lease).await.expect("put");
     until("copied", async || {
         clock.advance(Duration::from_millis(100));
@@ -351,7 +371,7 @@ async fn a_bookie_that_cannot_tell_what_it_holds_is_asked_again_soon() {
 async fn an_entry_that_a_bookie_finds_damaged_gets_a_good_copy_from_the_others() {
     let mut cluster = Cluster::start(3).await;
     let ledger = written(&cluster, options(), 30).await;
-    until("every copy", async || cluster.holds(0, ledger, 17).await).await;
+    until("the bookie stores the entry", async || cluster.holds(0, ledger, 17).await).await;
     cluster.stop(0).await;
     cluster.damage(0, b"entry 17");
     cluster.start_bookie(0).await;
@@ -367,14 +387,14 @@ async fn an_entry_that_a_bookie_finds_damaged_gets_a_good_copy_from_the_others()
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
     let recovery = AutoRecovery::start(client, Bookies::id(0), impatient(), damaged).await.expect("started");
-    until("a good copy", async || cluster.holds(0, ledger, 17).await).await;
+    until("the corrupt entry is readable again", async || cluster.holds(0, ledger, 17).await).await;
     let mended = async |count: u64| {
         clock.advance(Duration::from_millis(100));
         recovery.metrics().render().contains(&format!("ENTRIES_MENDED {count}\n"))
     };
     until("told", async || mended(1).await).await;
-    // The good copy lies on the same bad disk.
+    // A new copy id simulates that the repaired entry has become corrupt too.
     copies.store(2, Ordering::Relaxed);
-    until("mended again", async || mended(2).await).await;
+    until("the entry is repaired a second time", async || mended(2).await).await;
     recovery.stop().await;
 }

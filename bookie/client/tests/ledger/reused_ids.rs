@@ -1,4 +1,5 @@
-//! A metadata store that was put back to a backup gives out ledger ids again, while the bookies hold what was written under them.
+//! Tests that ledgers are not mixed when a metadata store is restored from a backup and allocates ids that
+//! bookies already hold.
 
 use crate::cluster::{Cluster, append, confirmed, failure, options, payload, payloads, read_all};
 use bytes::Bytes;
@@ -20,7 +21,7 @@ async fn write_foreign(client: &Client, entries: u64) -> LedgerId {
     writer.id()
 }
 
-/// What a ledger holds after its writer has vanished.
+/// Recovers a ledger and returns all its payloads.
 async fn recovered(cluster: &Cluster, id: LedgerId) -> Vec<Bytes> {
     let reader = cluster.client.recover(id, b"").await.expect("recovered");
     match reader.last_entry() {
@@ -45,7 +46,7 @@ async fn ledgers_made_after_a_restore_hold_their_own_entries_and_no_others() {
         drop(writer);
         assert_eq!(recovered(&cluster, id).await, payloads(5), "ledger {id}");
     }
-    assert_eq!(recovered(&cluster, before).await, [foreign(0)], "what the backup knows is there");
+    assert_eq!(recovered(&cluster, before).await, [foreign(0)], "a ledger from before the backup is intact");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,14 +63,15 @@ async fn an_empty_ledger_made_after_a_restore_stays_empty() {
 async fn ids_leap_though_the_first_ledgers_since_the_backup_are_deleted() {
     let mut cluster = Cluster::start(3).await;
     let backup = cluster.backup().await;
-    // As if they had been deleted, and forgotten by every bookie.
+    // Allocating ids without using them simulates ledgers that were deleted and garbage-collected on every
+    // bookie.
     for _ in 0..50 {
         cluster.client.new_id().await.expect("an id");
     }
     let lost = write_foreign(&cluster.client, 1).await;
     cluster.restore(backup).await;
     let id = cluster.client.new_id().await.expect("an id");
-    assert!(id.0 >> 32 > 0, "{id} may have been given out before, as {lost} was");
+    assert!(id.0 >> 32 > 0, "{id} is in the same range as the reused id {lost}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,12 +89,12 @@ async fn ids_that_others_take_at_the_same_time_are_no_sign_of_a_restore() {
 async fn a_ledger_whose_number_no_bookie_was_asked_about_is_never_made() {
     let cluster = Cluster::start(3).await;
     let asked = cluster.client.create(options()).await.expect("a ledger").id();
-    let draft = cluster.client.draft(LedgerId(asked.0 + 7), options()).expect("bookies enough");
+    let draft = cluster.client.draft(LedgerId(asked.0 + 7), options()).expect("there are enough bookies");
     let made = cluster.metadata.transact(vec![draft.put()]).await;
     assert!(matches!(made, Err(MetadataError::Conflict { .. })), "{made:?}");
 }
 
-/// A writer whose only spare bookie holds another ledger's entry under the same number.
+/// Returns a writer whose only spare bookie holds an entry of a different ledger with the same id.
 async fn with_a_namesake(cluster: &Cluster, options: LedgerOptions) -> Writer {
     let mut writer = cluster.client.create(options).await.expect("a ledger");
     append(&mut writer, 0..10).await;
@@ -102,7 +104,7 @@ async fn with_a_namesake(cluster: &Cluster, options: LedgerOptions) -> Writer {
     writer
 }
 
-/// The payloads of a ledger up to there, and this one after them.
+/// Writes one entry directly to a bookie, with the ledger length that the preceding test payloads add up to.
 async fn give(
     cluster: &Cluster,
     bookie: &magnetar_proto_bookkeeper::BookieId,
@@ -145,7 +147,8 @@ async fn without_another_bookie_a_writer_ends_rather_than_mix_two_ledgers() {
     assert!(matches!(failure(&mut writer).await, LedgerError::NotEnoughBookies { .. }));
 }
 
-/// A ledger on two bookies of three with an entry that one of them lacks, and the other one gone: its recovery needs the third.
+/// Creates a ledger whose recovery needs the spare bookie. One of its two bookies is missing an entry, and
+/// one is stopped.
 async fn to_be_recovered_elsewhere(cluster: &mut Cluster) -> LedgerId {
     let both = LedgerOptions { ensemble: 2, write_quorum: 2, ack_quorum: 2, ..options() };
     let mut writer = cluster.client.create(both).await.expect("a ledger");
@@ -174,7 +177,7 @@ async fn a_recovery_writes_nothing_to_a_bookie_that_holds_another_ledger_of_that
     give(&cluster, &third, id, 10, &foreign(10)).await;
     let refused = cluster.client.recover(id, b"").await.err();
     assert!(matches!(refused, Some(LedgerError::NotEnoughBookies { .. })), "{refused:?}");
-    // Once its own bookie is back, nothing is missing and nothing else is there.
+    // After the stopped bookie restarts, recovery returns exactly the ledger's own entries.
     let away = (0..3).find(|number| !cluster.is_running(*number)).expect("stopped");
     cluster.start_bookie(away).await;
     let all = loop {

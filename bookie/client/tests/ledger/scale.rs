@@ -1,6 +1,8 @@
-//! What many bookies ask of the metadata store: their real auditors, workers, integrity checks and placement, in simulated time.
+//! Measures the load that many bookies put on the metadata store, by running their real auditors, workers,
+//! integrity checks and placement in simulated time.
 //!
-//! Ledgers are empty, and one real bookie answers under every name. `MAGNETAR_SCALE_BOOKIES` sets how many there are.
+//! The ledgers are empty, and one real bookie responds under every bookie id. `MAGNETAR_SCALE_BOOKIES` sets
+//! the number of bookies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,14 +41,14 @@ fn rack(number: usize) -> String {
 }
 
 struct World {
-    /// Without delay, and not counted.
+    /// The underlying metadata store, which has no simulated latency and whose requests are not counted.
     store: SharedMetadata,
     metered: Arc<Metered>,
     env: Environment,
     _lease: Lease,
 }
 
-/// Time passes whenever no task can run.
+/// Runs a scenario in simulated time, which advances whenever no task can run.
 fn simulate(scene: impl AsyncFnOnce(World)) {
     let idle = Arc::new(Notify::new());
     let (mut builder, parked) = (tokio::runtime::Builder::new_current_thread(), idle.clone());
@@ -89,7 +91,7 @@ impl World {
             digest: DigestType::Crc32c,
             password: Default::default(),
             ctime_ms: None,
-            // As long as what a broker notes.
+            // This property is about as large as the custom metadata that a broker stores.
             custom: BTreeMap::from([("topic".into(), vec![b'x'; 150].into())]),
             c_token: None,
         };
@@ -101,7 +103,8 @@ impl World {
         LedgerMetadata::decode(&value.bytes).unwrap().last_segment().1.iter().any(|id| bookies.contains(id))
     }
 
-    /// They share one client, or the directories of thousands would not fit into memory.
+    /// Starts re-replication for the given bookies. They share one client, because thousands of bookie
+    /// directories would not fit in memory.
     async fn start(&self, numbers: impl Iterator<Item = usize>, settings: Settings) -> Vec<AutoRecovery> {
         let placement = PlacementPolicy { weigh_free_space: false, ..PlacementPolicy::default() };
         let config = ClientConfig { placement, ..ClientConfig::default() };
@@ -111,7 +114,8 @@ impl World {
         futures::future::try_join_all(numbers.map(start)).await.unwrap()
     }
 
-    /// Places the ledgers, and answers those with a copy on one of these bookies.
+    /// Creates the metadata of all test ledgers, and returns the ledgers that have a replica on a `watched`
+    /// bookie.
     async fn fill(&self, watched: &BTreeSet<BookieId>) -> Vec<u64> {
         let candidate = |number| Candidate {
             id: Bookies::id(number),
@@ -132,12 +136,13 @@ impl World {
         concerned
     }
 
-    /// Loses the first rack while these bookies run a worker. Answers the writes for each ledger that was mended.
+    /// Fails the first rack while the given bookies run workers. Returns the number of metadata writes per
+    /// repaired ledger.
     async fn lose_a_rack(&self, workers: impl Iterator<Item = usize>) -> usize {
         let lost: BTreeSet<_> = (0..count()).step_by(RACKS).map(Bookies::id).collect();
         let (concerned, clock) = (self.fill(&lost).await, &self.env.clock);
         let running = self.start(workers, impatient()).await;
-        // As each bookie's garbage collection does.
+        // These watches simulate the garbage collector of each bookie.
         let _watches: Vec<_> = running.iter().map(|_| self.store.watch("/ledgers/")).collect();
         clock.sleep(Duration::from_secs(5)).await;
         let (begun, _) = (clock.now(), self.metered.take_traffic());
@@ -146,7 +151,10 @@ impl World {
         }
         for id in &concerned {
             while self.names_any(*id, &lost).await {
-                assert!(clock.now() < Duration::from_secs(3600), "ledger {id} is never mended");
+                assert!(
+                    clock.now() < Duration::from_secs(3600),
+                    "ledger {id} was not repaired within an hour"
+                );
                 clock.sleep(100 * TICK).await;
             }
         }
@@ -155,7 +163,8 @@ impl World {
             [traffic.writes, traffic.reads, traffic.bytes_out].map(|all| all / ledgers);
         let (workers, took) = (running.len(), clock.now() - begun);
         println!(
-            "{workers} workers mend {ledgers} ledgers in {took:.0?}; each: {writes} writes, {reads} reads, {bytes} bytes out"
+            "{workers} workers repaired {ledgers} ledgers in {took:.0?}; per ledger: {writes} writes, \
+             {reads} reads, {bytes} bytes out"
         );
         writes
     }
@@ -165,8 +174,9 @@ impl World {
 fn workers_share_the_ledgers_of_a_lost_rack_instead_of_contending_for_each() {
     simulate(async |world| {
         let writes = world.lose_a_rack((0..count()).filter(|number| number % RACKS != 0)).await;
-        // Mark, lock, record, unmark and unlock; and every bookie stands for auditor twice a minute.
-        assert!(writes <= 7 + count() / 100, "{writes} writes a ledger");
+        // A repair needs five writes: mark, lock, metadata update, unmark and unlock. Every bookie also
+        // retries the auditor election twice a minute.
+        assert!(writes <= 7 + count() / 100, "{writes} metadata writes per ledger");
     });
 }
 
@@ -178,7 +188,8 @@ fn one_worker_mends_the_shares_of_bookies_that_run_none() {
 #[test]
 fn the_integrity_checks_of_all_bookies_together_keep_to_one_rate() {
     simulate(async |world| {
-        // In a large cluster nearly every record is about other bookies.
+        // All ledgers are on three bookies, because in a large cluster most metadata that a bookie scans
+        // concerns other bookies.
         for id in 0..LEDGERS {
             world.put_ledger(id, (0..3).map(Bookies::id).collect()).await;
         }
@@ -187,7 +198,7 @@ fn the_integrity_checks_of_all_bookies_together_keep_to_one_rate() {
         let span = 20 * TICK * count() as u32;
         world.env.clock.sleep(span).await;
         let rate = world.metered.take_traffic().bytes_out as f64 / 1e6 / span.as_secs_f64();
-        println!("{} bookies that check at once read {rate:.0} MB/s", count());
+        println!("{} bookies running integrity checks concurrently read {rate:.0} MB/s", count());
         assert!((10.0..45.0).contains(&rate));
     });
 }

@@ -1,5 +1,5 @@
-//! A metadata store that can be told to fall silent: wholly, or only after it has carried out what it was told to write, or
-//! only about bookies that come and go.
+//! Provides a metadata store with injectable outages. It can fail all requests, apply a write but lose the
+//! response, or suppress bookie registration events.
 
 use futures::future::BoxFuture;
 use magnetar_common::layout;
@@ -16,7 +16,7 @@ pub(crate) struct Silent {
     reads: AtomicBool,
     writes: AtomicBool,
     bookies: AtomicBool,
-    /// A write was carried out and its answer lost.
+    /// A notification that fires when a write was applied but its response was lost.
     pub(crate) lost_answer: Notify,
 }
 
@@ -26,18 +26,18 @@ impl Silent {
         Arc::new(Self { inner: inner.clone(), reads, writes, bookies, lost_answer: Notify::new() })
     }
 
-    /// Nothing is answered, and nothing is written.
+    /// Makes all reads and writes fail without being applied.
     pub(crate) fn silence(&self) {
         self.reads.store(true, Ordering::SeqCst);
         self.writes.store(true, Ordering::SeqCst);
     }
 
-    /// Writes are carried out, and from the first of them on nothing is answered.
+    /// Makes the store apply the next write but lose its response, and fail all requests after that.
     pub(crate) fn lose_answers_of_writes(&self) {
         self.writes.store(true, Ordering::SeqCst);
     }
 
-    /// Who begins to watch from now on is told of no bookie that comes or goes.
+    /// Suppresses bookie registration events for watches that are created after this call.
     pub(crate) fn tell_nothing_of_bookies(&self) {
         self.bookies.store(true, Ordering::SeqCst);
     }

@@ -1,4 +1,5 @@
-//! Bookies that are slow, and a metadata store that is silent: what a writer does, and what it bounds.
+//! Tests how a writer behaves, and how it bounds its memory, when bookies are slow or the metadata store is
+//! unavailable.
 
 use crate::cluster::{Cluster, append, confirmed, options, payload, payloads, read_all};
 use crate::proxy::ADD;
@@ -10,7 +11,7 @@ use magnetar_ledger::{Client, ClientConfig, Event, LedgerError, LedgerOptions, W
 use magnetar_proto_bookkeeper::BookieId;
 use std::time::Duration;
 
-/// As the default, but quick to judge and quick to forgive.
+/// Returns a configuration that quarantines and readmits slow bookies sooner than the default.
 fn quick() -> ClientConfig {
     let slow = SlowConfig {
         windows: 2,
@@ -47,7 +48,7 @@ async fn a_slow_bookie_is_replaced_and_comes_back_once_it_is_quick_again() {
     }
     append(&mut writer, number..number + 10).await;
     assert_eq!(read_all(&writer.reader(), number + 9).await, payloads(number + 10));
-    // New ledgers do without it, too.
+    // New ledgers also avoid the slow bookie.
     let other = client.create(options()).await.expect("a ledger");
     assert!(!ensemble(&client, &other).await.contains(&slow));
     proxy.faults.delay(ADD, Duration::ZERO);
@@ -88,7 +89,7 @@ async fn a_writer_goes_on_without_a_failed_bookie_while_the_metadata_store_is_si
     append(&mut writer, 10..100).await;
     assert_eq!(ensemble(&cluster.client, &writer).await.len(), 3);
     assert_eq!(cluster.client.metadata(writer.id()).await.expect("metadata").segments.len(), 1);
-    // Once it answers again, the bookie is replaced.
+    // The failed bookie is replaced once the metadata store responds again.
     store.speak();
     let mut number = 100;
     while cluster.client.metadata(writer.id()).await.expect("metadata").segments.len() < 2 {
@@ -108,14 +109,14 @@ async fn adds_wait_for_a_change_that_cannot_be_recorded_up_to_a_bound_and_go_on_
     let mut writer = client.create(two).await.expect("a ledger");
     append(&mut writer, 0..10).await;
     store.silence();
-    // Every entry needs both bookies.
+    // Every entry needs both bookies, so stopping one forces an ensemble change.
     cluster.stop_first_of(&writer).await;
     let mut number = 10;
     let refused = loop {
         match writer.append(payload(number)) {
             Ok(_) => number += 1,
             Err(refused) => {
-                // The writer learns of its metadata only when it is polled.
+                // The writer notices the metadata store outage only while it is polled.
                 match &refused.error {
                     LedgerError::Busy { awaiting_metadata: false, .. } => {
                         let next = tokio::time::timeout(Duration::from_millis(10), writer.next()).await;
@@ -129,7 +130,7 @@ async fn adds_wait_for_a_change_that_cannot_be_recorded_up_to_a_bound_and_go_on_
     let LedgerError::Busy { in_flight_bytes, awaiting_metadata: true, .. } = refused.error else {
         panic!("{}", refused.error)
     };
-    assert_eq!(refused.payload, payload(number), "it is given back");
+    assert_eq!(refused.payload, payload(number), "a rejected append returns its payload");
     assert!((900..=1_000).contains(&in_flight_bytes), "{in_flight_bytes}");
     store.speak();
     loop {

@@ -1,4 +1,4 @@
-//! TLS between the client and its bookies.
+//! Tests TLS between the ledger client and the bookies.
 
 use crate::cluster::{Cluster, append, options, payloads, read_all};
 use magnetar_common::Environment;
@@ -22,7 +22,7 @@ fn certificate(dir: &Path, name: &str) -> TlsIdentity {
     TlsIdentity { certificate, key }
 }
 
-/// Bookies that require TLS, and a client whose certificate they trust.
+/// Starts bookies that require TLS, and returns them with the TLS configuration of a client that they trust.
 async fn secured(dir: &Path) -> (Cluster, TlsClientConfig) {
     let (server, client) = (certificate(dir, "server"), certificate(dir, "client"));
     let tls = TlsConfig {
@@ -52,7 +52,7 @@ async fn a_ledger_is_written_read_and_recovered_over_mutual_tls() {
     let reader = client.recover(id, b"").await.expect("recovered");
     assert_eq!(read_all(&reader, 999).await, payloads(1_000));
 
-    // Neither a plain connection is served, nor one with the wrong certificate.
+    // The bookies reject both plaintext connections and TLS connections without a client certificate.
     let stranger = TlsClientConfig { identity: None, ..trusted };
     let stranger = ClientConfig { tls: Some(stranger), ..ClientConfig::default() };
     for config in [ClientConfig::default(), stranger] {
@@ -62,7 +62,7 @@ async fn a_ledger_is_written_read_and_recovered_over_mutual_tls() {
     }
 }
 
-/// Their lists of entries are asked for as their free space is, each with a connection of its own.
+/// Requests for entry lists, like those for free space, open their own connections, which must use TLS too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_bookies_hold_is_asked_for_over_tls_too() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -76,9 +76,12 @@ async fn what_bookies_hold_is_asked_for_over_tls_too() {
     append(&mut writer, 0..25).await;
     let ledger = writer.id();
     writer.close().await.expect("closed");
-    // The record names a bookie that has nothing of it.
+    // The test edits the metadata to list a bookie that has no entries of the ledger.
     let mut record = client.metadata(ledger).await.expect("metadata");
-    let stranger = (0..3).map(Bookies::id).find(|id| !record.last_segment().1.contains(id)).expect("a third");
+    let stranger = (0..3)
+        .map(Bookies::id)
+        .find(|id| !record.last_segment().1.contains(id))
+        .expect("one bookie is outside the ensemble");
     record.segments.last_entry().expect("a segment").get_mut()[1] = stranger.clone();
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
     let settings = Settings { integrity_interval: Duration::from_secs(60), ..Settings::default() };
@@ -91,7 +94,9 @@ async fn what_bookies_hold_is_asked_for_over_tls_too() {
             clock.sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), told).await.expect("it tells that it has nothing");
+    tokio::time::timeout(Duration::from_secs(60), told)
+        .await
+        .expect("the integrity check finds the missing entries");
     recovery.stop().await;
 }
 
@@ -102,10 +107,10 @@ async fn a_client_that_wants_tls_never_speaks_in_clear() {
     let tls = TlsClientConfig { ca: certificate(dir.path(), "server").certificate, identity: None };
     let config = ClientConfig { tls: Some(tls), ..ClientConfig::default() };
     let client = Cluster::client_with(&cluster.metadata, config).await;
-    // No bookie can be asked whether it may hold the ledger.
+    // Creating a ledger fails, because the client cannot check the new id on any bookie.
     let error = client.create(options()).await.err();
     assert!(matches!(error, Some(LedgerError::TooFewRegistered { found: 0, .. })), "{error:?}");
-    // What a ledger shall hold is not sent in clear either.
+    // Recovery must not fall back to plaintext either.
     let mut written = cluster.client.create(options()).await.expect("a ledger");
     append(&mut written, 0..1).await;
     let error = client.recover(written.id(), b"").await.err();

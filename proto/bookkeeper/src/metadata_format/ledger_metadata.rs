@@ -1,4 +1,5 @@
-//! What the metadata store says about a ledger: `BookieMetadataFormatVersion\t3\n`, a varint length, and the record.
+//! Encodes and decodes ledger metadata. The stored form is `BookieMetadataFormatVersion\t3
+//! `, a varint length and a protobuf message.
 
 use std::collections::BTreeMap;
 
@@ -13,113 +14,120 @@ use magnetar_proto_base::ids::EntryId;
 
 const HEADER_START: &[u8] = b"BookieMetadataFormatVersion\t";
 
-/// The binary form: the only one written, and the only one read. The older ones are text.
+/// The only metadata format version that is read or written. Version 3 is binary; the older versions are
+/// text.
 const VERSION: &str = "3";
 
-/// A ledger, as its metadata tells. A value of this type that was decoded satisfies [`LedgerMetadata::validate`].
+/// The metadata of a ledger. Every decoded value satisfies [`LedgerMetadata::validate`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LedgerMetadata {
-    /// Bookies of a segment (E).
+    /// The ensemble size (E): the number of bookies in each segment.
     pub ensemble_size: u32,
-    /// Copies of an entry (Qw), at most E.
+    /// The write quorum (Qw): the number of replicas of each entry. It is at most the ensemble size.
     pub write_quorum: u32,
-    /// Copies that must be durable before an entry is acknowledged (Qa), from 1 to Qw.
+    /// The ack quorum (Qa): the number of replicas that must be durable before an entry is acknowledged. It
+    /// is between 1 and the write quorum.
     pub ack_quorum: u32,
-    /// What may still happen to the ledger.
+    /// Whether the ledger is open, in recovery or closed.
     pub state: LedgerState,
-    /// By its first entry, the bookies of each segment, in the order of their slots. Never empty; the first key is 0.
+    /// The ensemble of each segment in slot order, keyed by the segment's first entry. The map is never
+    /// empty, and its first key is 0.
     pub segments: BTreeMap<EntryId, Vec<BookieId>>,
-    /// Protection of the entries.
+    /// The digest algorithm that protects the ledger's entries.
     pub digest: DigestType,
-    /// From which the keys are derived.
+    /// The password from which the master key and the HMAC key are derived.
     pub password: Bytes,
-    /// Time of creation, in milliseconds since 1970.
+    /// The creation time in milliseconds since the Unix epoch.
     pub ctime_ms: Option<i64>,
-    /// The application's own, kept as it is.
+    /// Application-defined properties, which are stored unchanged.
     pub custom: BTreeMap<String, Bytes>,
-    /// Random number of the creator. After a timeout it shows whether the ledger is the one that this client
-    /// wanted to create.
+    /// A random token chosen by the ledger's creator. After a timeout, a client can use it to check whether
+    /// the stored ledger is the one that it tried to create.
     pub c_token: Option<i64>,
 }
 
-/// Moves only forwards: open, in recovery, closed; or from open straight to closed.
+/// The state of a ledger. It only moves forward: from open to closed, either directly or through recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LedgerState {
-    /// Its writer may be adding.
+    /// The ledger's writer may still append entries.
     Open,
-    /// A client is fencing and recovering it.
+    /// A client is fencing and recovering the ledger.
     InRecovery,
-    /// Its content is final.
+    /// The ledger's content is final.
     Closed {
-        /// `None`: it has no entries.
+        /// The ledger's last entry, or `None` if the ledger is empty.
         last_entry: Option<EntryId>,
-        /// Sum of the payloads, in bytes.
+        /// Total payload bytes of all entries.
         length: u64,
     },
 }
 
-/// The record cannot be used. Never a reason to overwrite or delete it.
+/// An error from decoding or validating ledger metadata. It never justifies overwriting or deleting the
+/// record.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum LedgerMetadataError {
-    /// No header, or no length.
+    /// The record does not start with the format version line.
     #[error("not a ledger metadata record")]
     Header,
-    /// One of the older text forms, or a newer one than this.
+    /// The record uses an older text format or an unknown newer format.
     #[error("ledger metadata format version {0:?} is not supported (expected {VERSION})")]
     UnsupportedVersion(String),
-    /// Not valid protobuf.
+    /// The record is not valid protobuf.
     #[error("malformed ledger metadata: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// A rule that holds for every ledger does not hold.
+    /// The metadata violates a rule that every ledger must satisfy.
     #[error("invalid ledger metadata: {0}")]
     Invalid(&'static str),
 }
 
 impl LedgerMetadata {
-    /// The bookies of the last segment: those that new entries go to.
+    /// Returns the first entry and the ensemble of the last segment, to which new entries are written.
     pub fn last_segment(&self) -> (EntryId, &[BookieId]) {
         let (first, ensemble) = self.segments.last_key_value().expect("a ledger has at least one segment");
         (*first, ensemble)
     }
 
-    /// The bookies, by slot, of the segment that `entry` belongs to.
+    /// Returns the ensemble, in slot order, of the segment that contains `entry`.
     pub fn ensemble_of(&self, entry: EntryId) -> &[BookieId] {
         let (_, ensemble) =
             self.segments.range(..=entry).next_back().expect("the first segment starts at entry 0");
         ensemble
     }
 
-    /// Checks the rules that hold for every ledger: E >= Qw >= Qa >= 1; segments from entry 0, each of E bookies.
+    /// Checks that ensemble size >= write quorum >= ack quorum >= 1, that the first segment starts at entry
+    /// 0, and that every segment has a full ensemble.
     pub fn validate(&self) -> Result<(), LedgerMetadataError> {
         let quorums_hold = self.ensemble_size >= self.write_quorum
             && self.write_quorum >= self.ack_quorum
             && self.ack_quorum >= 1;
         if !quorums_hold {
-            return Err(LedgerMetadataError::Invalid("quorums are not E >= Qw >= Qa >= 1"));
+            return Err(LedgerMetadataError::Invalid(
+                "the quorums do not satisfy ensemble size >= write quorum >= ack quorum >= 1",
+            ));
         }
         if self.segments.first_key_value().is_none_or(|(first, _)| *first != EntryId::ZERO) {
             return Err(LedgerMetadataError::Invalid("no segment starts at entry 0"));
         }
         if self.segments.values().any(|ensemble| ensemble.len() != self.ensemble_size as usize) {
             return Err(LedgerMetadataError::Invalid(
-                "a segment has not as many bookies as the ensemble size",
+                "the number of bookies in a segment differs from the ensemble size",
             ));
         }
         Ok(())
     }
 
-    /// The record for the metadata store.
+    /// Encodes the metadata in the binary format for the metadata store.
     pub fn encode(&self) -> Bytes {
         let record = self.to_format();
         let mut out = Vec::with_capacity(HEADER_START.len() + 12 + record.encoded_len());
         out.extend_from_slice(HEADER_START);
         out.extend_from_slice(VERSION.as_bytes());
         out.push(b'\n');
-        record.encode_length_delimited(&mut out).expect("a vector grows as needed");
+        record.encode_length_delimited(&mut out).expect("encoding into a Vec cannot fail");
         out.into()
     }
 
-    /// Reads a record, and validates it.
+    /// Decodes and validates a ledger's metadata record.
     pub fn decode(record: &[u8]) -> Result<Self, LedgerMetadataError> {
         let rest = record.strip_prefix(HEADER_START).ok_or(LedgerMetadataError::Header)?;
         let line_end = rest.iter().position(|byte| *byte == b'\n').ok_or(LedgerMetadataError::Header)?;
@@ -169,7 +177,7 @@ impl LedgerMetadata {
             let first = EntryId::from_wire(segment.first_entry_id)
                 .ok_or(LedgerMetadataError::Invalid("a segment starts at a negative entry"))?;
             if segments.last_key_value().is_some_and(|(last, _)| *last >= first) {
-                return Err(LedgerMetadataError::Invalid("segments do not ascend"));
+                return Err(LedgerMetadataError::Invalid("the segments are not in ascending order"));
             }
             segments.insert(first, members(&segment.ensemble_member)?);
         }
@@ -196,13 +204,14 @@ fn members(ids: &[String]) -> Result<Vec<BookieId>, LedgerMetadataError> {
     ids.iter()
         .map(|id| {
             BookieId::new(id)
-                .map_err(|_| LedgerMetadataError::Invalid("a segment names an invalid bookie id"))
+                .map_err(|_| LedgerMetadataError::Invalid("a segment contains an invalid bookie id"))
         })
         .collect()
 }
 
 fn size(value: i32) -> Result<u32, LedgerMetadataError> {
-    u32::try_from(value).map_err(|_| LedgerMetadataError::Invalid("a quorum is negative"))
+    u32::try_from(value)
+        .map_err(|_| LedgerMetadataError::Invalid("the ensemble size or a quorum is negative"))
 }
 
 fn state(state: i32, last_entry: Option<i64>, length: i64) -> Result<LedgerState, LedgerMetadataError> {
@@ -212,13 +221,13 @@ fn state(state: i32, last_entry: Option<i64>, length: i64) -> Result<LedgerState
         Ok(State::Closed) => Ok(LedgerState::Closed {
             last_entry: last_entry.and_then(EntryId::from_wire),
             length: u64::try_from(length)
-                .map_err(|_| LedgerMetadataError::Invalid("the length is negative"))?,
+                .map_err(|_| LedgerMetadataError::Invalid("the ledger length is negative"))?,
         }),
-        Err(_) => Err(LedgerMetadataError::Invalid("the state is unknown")),
+        Err(_) => Err(LedgerMetadataError::Invalid("the ledger state is unknown")),
     }
 }
 
-/// Ledgers from before digests were recorded have none in their metadata; they used the only one there was.
+/// Converts the stored digest type. Ledgers that predate this field have none, and are read as CRC-32.
 fn digest(number: Option<i32>) -> Result<DigestType, LedgerMetadataError> {
     match number.map(WireDigest::try_from) {
         None | Some(Ok(WireDigest::Crc32)) => Ok(DigestType::Crc32),

@@ -1,18 +1,19 @@
-//! Records that BookKeeper keeps in the metadata store: ledger metadata and a bookie's registration.
+//! Encodes and decodes the records that BookKeeper keeps in the metadata store: ledger metadata and bookie
+//! registrations.
 //!
-//! Called by the ledger client, the bookie's registration and garbage collection. It must never know how the store is
-//! reached, nor decide about a ledger's state.
+//! The ledger client, bookie registration and garbage collection use this module. It must never access the
+//! metadata store or decide a ledger's state.
 
 mod ledger_metadata;
 
-#[expect(deprecated, reason = "released path")]
+#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
 pub use crate::compat::BOOKIE_RPC_PROTOCOL;
 pub use generated::{
     BookieServiceInfoFormat, LedgerMetadataFormat, bookie_service_info_format, ledger_metadata_format,
 };
 pub use ledger_metadata::{LedgerMetadata, LedgerMetadataError, LedgerState};
 
-#[expect(missing_docs, reason = "generated; the schema says what there is to say")]
+#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,

@@ -1,8 +1,10 @@
-//! Protocol version 2: fixed binary layouts, spoken by Pulsar's brokers for everything on the data path.
+//! Implements BookKeeper's protocol version 2, the fixed binary layouts that Pulsar's brokers use on the data
+//! path.
 //!
-//! A packet begins with one u32: `version << 24 | opcode << 16 | flags`. There is no request id: an answer repeats opcode,
-//! ledger and entry, and completes any one of the requests that have the same three. So each request is answered once.
-//! Versions 0 and 1, which no living client sends, are refused.
+//! A packet starts with one u32: `version << 24 | opcode << 16 | flags`. Adds and single reads have no
+//! request id. A response repeats the opcode, ledger and entry, and completes any one request with the same
+//! three values, so each request must get exactly one response. Versions 0 and 1, which no current client
+//! sends, are rejected.
 
 mod request;
 mod response;
@@ -17,7 +19,7 @@ pub use response::{
     Response, decode_response, encode_batch_read_header, encode_read_header, encode_response,
 };
 
-/// The key sent with adds and fencing reads; see [`super::master_key`].
+/// A ledger's master key, which is sent with adds and fencing reads; see [`super::master_key`].
 pub type MasterKey = [u8; MASTER_KEY_BYTES];
 
 const VERSION: u8 = 2;
@@ -32,27 +34,28 @@ const IDS_BYTES: usize = 16;
 const CODE_BYTES: usize = 4;
 const REQUEST_ID_BYTES: usize = 8;
 
-/// What a request asks for besides its opcode.
+/// The option flags in a request's header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// Fence the ledger before reading. Needs the master key.
+    /// Whether the bookie must fence the ledger before reading. Fencing requires the master key.
     pub fencing: bool,
-    /// The add is part of a recovery: a fenced ledger takes it.
+    /// Whether the add is a recovery write, which the bookie accepts even if the ledger is fenced.
     pub recovery_add: bool,
-    /// Ahead of others, and with adds even on a read-only bookie.
+    /// Whether the request is served before others. A read-only bookie still accepts high-priority adds.
     pub high_priority: bool,
 }
 
-/// The bytes are not a packet. The connection must be closed: clients rely on that to learn that an opcode is unknown.
+/// An error from decoding a version 2 packet. The connection must be closed, because that is how clients
+/// detect an unsupported opcode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
-    /// A version other than 2.
+    /// The packet has a protocol version other than 2.
     #[error("protocol version {0} is not supported")]
     Version(u8),
-    /// An operation that version 2 does not have.
+    /// The packet has an opcode that version 2 does not define.
     #[error("unknown opcode {0}")]
     UnknownOpcode(u8),
-    /// Ends too early, or has an id that is negative where it must not be.
+    /// The packet is truncated, or contains a negative id where none is allowed.
     #[error("malformed packet: {0}")]
     Malformed(&'static str),
 }
@@ -62,16 +65,16 @@ impl Flags {
     const RECOVERY_ADD: u16 = 0x0002;
     const HIGH_PRIORITY: u16 = 0x0004;
 
-    /// No flag.
+    /// The flags of an ordinary request, with no option set.
     pub const NONE: Self = Self { fencing: false, recovery_add: false, high_priority: false };
 
-    /// A read during recovery: fences, and is served first.
+    /// The flags of a recovery read, which fences the ledger and has high priority.
     pub const RECOVERY_READ: Self = Self { fencing: true, recovery_add: false, high_priority: true };
 
-    /// An add during recovery: passes the fence, and is served first.
+    /// The flags of a recovery add, which bypasses the fence and has high priority.
     pub const RECOVERY_WRITE: Self = Self { fencing: false, recovery_add: true, high_priority: true };
 
-    /// Bits without a meaning are ignored.
+    /// Decodes the flags from the header's bits. Unknown bits are ignored.
     const fn from_bits(bits: u16) -> Self {
         Self {
             fencing: bits & Self::FENCING != 0,
@@ -92,7 +95,7 @@ fn header(opcode: u8, flags: Flags) -> u32 {
 }
 
 fn take_header(packet: &mut Bytes) -> Result<(u8, Flags), PacketError> {
-    let header = packet.try_get_u32().map_err(|_| PacketError::Malformed("no header"))?;
+    let header = packet.try_get_u32().map_err(|_| PacketError::Malformed("header missing"))?;
     let [version, opcode, ..] = header.to_be_bytes();
     if version != VERSION {
         return Err(PacketError::Version(version));
@@ -118,7 +121,8 @@ fn take_entry(packet: &mut Bytes) -> Result<EntryId, PacketError> {
     EntryId::from_wire(take_i64(packet, what)?).ok_or(PacketError::Malformed(what))
 }
 
-/// -1 stands for the newest entry; other negative numbers for nothing.
+/// Reads an entry id from the packet. Returns `None` for -1, which means the newest entry, and rejects other
+/// negative values.
 fn take_entry_or_newest(packet: &mut Bytes) -> Result<Option<EntryId>, PacketError> {
     let what = "entry id missing or negative";
     match take_i64(packet, what)? {
@@ -127,7 +131,7 @@ fn take_entry_or_newest(packet: &mut Bytes) -> Result<Option<EntryId>, PacketErr
     }
 }
 
-/// A packet's length, as its prefix.
+/// Converts a packet's length to the `u32` of its length prefix.
 fn prefix(len: usize) -> u32 {
-    u32::try_from(len).expect("packets are bounded by the frame limit, far below 4 GiB")
+    u32::try_from(len).expect("the frame size limit keeps packets far below 4 GiB")
 }

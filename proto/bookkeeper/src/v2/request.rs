@@ -1,4 +1,4 @@
-//! Requests: what a client sends.
+//! Encodes and decodes the requests of BookKeeper's protocol version 2.
 //!
 //! ```text
 //! ADD         header | masterKey[20] | entry body (begins with ledgerId i64, entryId i64)
@@ -18,55 +18,57 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 const BATCH_LIMITS_BYTES: usize = 8 + 4 + 8;
 
-/// A request of version 2.
+/// A request to a bookie in protocol version 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Store an entry.
+    /// A request to store an entry.
     Add {
-        /// Proof of being the ledger's writer.
+        /// The ledger's master key, which authorizes the write.
         master_key: MasterKey,
-        /// The entry's body, to be stored as it is; see [`crate::entry`]. At least as long as its header.
+        /// The entry body, which the bookie stores unchanged; see [`crate::entry`]. It contains at least a
+        /// complete header.
         body: Bytes,
-        /// From the body.
+        /// The ledger id, copied from the body's header.
         ledger_id: LedgerId,
-        /// From the body.
+        /// The entry id, copied from the body's header.
         entry_id: EntryId,
-        /// Recovery and priority.
+        /// The recovery and priority flags.
         flags: Flags,
     },
-    /// Send an entry.
+    /// A request to read one entry.
     Read {
-        /// The ledger.
+        /// The ledger to read from.
         ledger_id: LedgerId,
-        /// `None`: the newest that this bookie has.
+        /// The entry to read, or `None` for the newest entry on the bookie.
         entry_id: Option<EntryId>,
-        /// Fencing and priority.
+        /// The fencing and priority flags.
         flags: Flags,
-        /// Sent when fencing. A fencing request without one is for the bookie to refuse.
+        /// The master key, which is sent only with a fencing read. The decoder accepts a fencing read without
+        /// a key, and the bookie must reject it.
         master_key: Option<MasterKey>,
     },
-    /// Send consecutive entries.
+    /// A request to read consecutive entries.
     BatchRead {
-        /// The ledger.
+        /// The ledger to read from.
         ledger_id: LedgerId,
-        /// The first entry.
+        /// The first entry to read.
         first_entry: EntryId,
-        /// Repeated in the answer.
+        /// An id that the bookie repeats in its response.
         request_id: i64,
-        /// Entries at most; no limit if not positive.
+        /// Maximum number of entries to return. Zero or a negative value means no limit.
         max_count: i32,
-        /// Bytes at most, of the whole answer.
+        /// Maximum size of the whole response in bytes.
         max_size: i64,
-        /// Fencing and priority.
+        /// The fencing and priority flags.
         flags: Flags,
-        /// As in a single read.
+        /// The master key, which is sent only with a fencing read.
         master_key: Option<MasterKey>,
     },
-    /// A step of authentication: an encoded `AuthMessage` of version 3.
+    /// One step of the authentication exchange, as an encoded version 3 `AuthMessage`.
     Auth(Bytes),
 }
 
-/// Reads the body of a frame. An add's entry body is a slice of it.
+/// Decodes a request from a frame without its length prefix. An add's entry body shares the frame's memory.
 pub fn decode_request(mut packet: Bytes) -> Result<Request, PacketError> {
     let (opcode, flags) = take_header(&mut packet)?;
     match opcode {
@@ -81,8 +83,8 @@ pub fn decode_request(mut packet: Bytes) -> Result<Request, PacketError> {
             ledger_id: take_ledger(&mut packet)?,
             first_entry: take_entry(&mut packet)?,
             request_id: take_i64(&mut packet, "request id missing")?,
-            max_count: take_i32(&mut packet, "limits missing")?,
-            max_size: take_i64(&mut packet, "limits missing")?,
+            max_count: take_i32(&mut packet, "maximum entry count missing")?,
+            max_size: take_i64(&mut packet, "maximum size missing")?,
             flags,
             master_key: take_fencing_key(&mut packet, flags)?,
         }),
@@ -91,7 +93,7 @@ pub fn decode_request(mut packet: Bytes) -> Result<Request, PacketError> {
     }
 }
 
-/// Appends a whole frame, with its length.
+/// Appends the request to `out` as a complete frame, including the length prefix.
 pub fn encode_request(request: &Request, out: &mut BytesMut) {
     match request {
         Request::Add { master_key, body, flags, .. } => {
@@ -124,8 +126,9 @@ pub fn encode_request(request: &Request, out: &mut BytesMut) {
     }
 }
 
-/// Appends everything of an add that comes before the payload; the caller sends `payload_len` bytes of payload after it,
-/// unchanged. `body_head` is the entry's header and digest (see `Digest::seal`), which name ledger and entry.
+/// Appends the part of an add request that precedes the payload. The caller must send `payload_len` bytes of
+/// payload after it. `body_head` is the entry's header and digest (see `Digest::seal`), which contain the
+/// ledger id and the entry id.
 pub fn encode_add_header(
     master_key: &MasterKey,
     flags: Flags,
@@ -144,11 +147,11 @@ pub fn encode_add_header(
 fn decode_add(mut packet: Bytes, flags: Flags) -> Result<Request, PacketError> {
     let master_key = take_key(&mut packet)?;
     let BodyHeader { ledger_id, entry_id, .. } =
-        BodyHeader::decode(&packet).map_err(|_| PacketError::Malformed("no entry body"))?;
+        BodyHeader::decode(&packet).map_err(|_| PacketError::Malformed("entry header missing or invalid"))?;
     Ok(Request::Add { master_key, body: packet, ledger_id, entry_id, flags })
 }
 
-/// The key goes with the fencing flag and only with it.
+/// Returns the master key bytes to send. They are empty unless the fencing flag is set.
 fn fencing_key(key: &Option<MasterKey>, flags: Flags) -> &[u8] {
     match key {
         Some(key) if flags.fencing => key,

@@ -1,4 +1,4 @@
-//! Responses: what a bookie answers.
+//! Encodes and decodes the responses of BookKeeper's protocol version 2.
 //!
 //! ```text
 //! ADD         header | code i32 | ledgerId i64 | entryId i64
@@ -6,7 +6,8 @@
 //! BATCH_READ  header | code i32 | ledgerId i64 | firstEntryId i64 | requestId i64 | ( size u32 | entry body )*
 //! AUTH        header | AuthMessage
 //! ```
-//! The ids are those of the request: a read of the newest entry is answered with entry id -1, and the body tells which.
+//! A response repeats the ids of its request. The response to a read of the newest entry therefore has entry
+//! id -1, and the actual id is in the body.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -17,50 +18,50 @@ use super::{
 use crate::Code;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-/// In front of each entry of a batch.
+/// Size of the length field that precedes each entry in a batch read response.
 const SIZE_BYTES: usize = 4;
 
-/// A response of version 2.
+/// A bookie's response in protocol version 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// To an add.
+    /// The response to an add.
     Add {
-        /// Durably stored, or why not.
+        /// The status of the add. `Ok` means that the entry is stored durably.
         code: Code,
-        /// As asked.
+        /// The ledger id from the request.
         ledger_id: LedgerId,
-        /// As asked.
+        /// The entry id from the request.
         entry_id: EntryId,
     },
-    /// To a read.
+    /// The response to a read of one entry.
     Read {
-        /// Found, or why not.
+        /// The status of the read. `Ok` means that the entry was found.
         code: Code,
-        /// As asked.
+        /// The ledger id from the request.
         ledger_id: LedgerId,
-        /// As asked: `None` if the newest was.
+        /// The entry id from the request, or `None` if the newest entry was requested.
         entry_id: Option<EntryId>,
-        /// The entry's body. Present exactly when the code is [`Code::Ok`].
+        /// The entry body, which is present if and only if the code is [`Code::Ok`].
         body: Option<Bytes>,
     },
-    /// To a batch read.
+    /// The response to a batch read.
     BatchRead {
-        /// That of a single read of the first entry.
+        /// The status that a single read of the first entry would return.
         code: Code,
-        /// As asked.
+        /// The ledger id from the request.
         ledger_id: LedgerId,
-        /// As asked.
+        /// The first entry id from the request.
         first_entry: EntryId,
-        /// As asked.
+        /// The id that the client sent in the request.
         request_id: i64,
-        /// Consecutive entry bodies from the first on.
+        /// The bodies of consecutive entries, starting at `first_entry`.
         bodies: Vec<Bytes>,
     },
-    /// A step of authentication: an encoded `AuthMessage` of version 3.
+    /// One step of the authentication exchange, as an encoded version 3 `AuthMessage`.
     Auth(Bytes),
 }
 
-/// Reads the body of a frame. Entry bodies are slices of it.
+/// Decodes a response from a frame without its length prefix. Entry bodies share the frame's memory.
 pub fn decode_response(mut packet: Bytes) -> Result<Response, PacketError> {
     let (opcode, _) = take_header(&mut packet)?;
     match opcode {
@@ -88,8 +89,8 @@ pub fn decode_response(mut packet: Bytes) -> Result<Response, PacketError> {
     }
 }
 
-/// Appends a whole frame, with its length, copying the bodies. A bookie on its hot path uses the header functions below
-/// and sends the bodies after them as they are.
+/// Appends the response to `out` as a complete frame, and copies the entry bodies. To avoid the copy, a
+/// bookie uses [`encode_read_header`] or [`encode_batch_read_header`] and sends the bodies separately.
 pub fn encode_response(response: &Response, out: &mut BytesMut) {
     match response {
         Response::Add { code, ledger_id, entry_id } => {
@@ -116,7 +117,8 @@ pub fn encode_response(response: &Response, out: &mut BytesMut) {
     }
 }
 
-/// Appends a read response up to the body, of which the caller sends `body_len` bytes after it.
+/// Appends the part of a read response that precedes the entry body. The caller must send `body_len` bytes
+/// after it.
 pub fn encode_read_header(
     code: Code,
     ledger_id: LedgerId,
@@ -127,8 +129,8 @@ pub fn encode_read_header(
     encode_ids(READ, code, ledger_id, entry_id, body_len, out);
 }
 
-/// Appends a batch read response up to the bodies. The caller sends `bodies_len` bytes after it: each body behind its size
-/// as a big-endian u32.
+/// Appends the part of a batch read response that precedes the entries. The caller must send `bodies_len`
+/// bytes after it, with each entry body preceded by its size as a big-endian u32.
 pub fn encode_batch_read_header(
     code: Code,
     ledger_id: LedgerId,
@@ -157,16 +159,15 @@ fn encode_ids(
 }
 
 fn take_code(packet: &mut Bytes) -> Result<Code, PacketError> {
-    take_i32(packet, "code missing").map(Code::from_v2)
+    take_i32(packet, "status code missing").map(Code::from_v2)
 }
 
 fn take_bodies(mut packet: Bytes) -> Result<Vec<Bytes>, PacketError> {
     let mut bodies = Vec::new();
     while packet.has_remaining() {
-        let size =
-            packet.try_get_u32().map_err(|_| PacketError::Malformed("size of a body missing"))? as usize;
+        let size = packet.try_get_u32().map_err(|_| PacketError::Malformed("entry size missing"))? as usize;
         if size > packet.len() {
-            return Err(PacketError::Malformed("body truncated"));
+            return Err(PacketError::Malformed("entry body truncated"));
         }
         bodies.push(packet.split_to(size));
     }

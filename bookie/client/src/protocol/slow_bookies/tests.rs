@@ -1,4 +1,4 @@
-//! In virtual time: windows of 250 ms.
+//! Tests slow-bookie detection in virtual time, with windows of 250 ms.
 
 use super::*;
 
@@ -17,7 +17,7 @@ impl World {
         Self { machine, now: Duration::ZERO, registered: registered.to_vec() }
     }
 
-    /// One window with these latencies in ms; gives what is to be done then.
+    /// Runs one window with the given latencies in milliseconds, and returns the resulting verdicts.
     fn window(&mut self, latencies: &[(&'static str, u32)]) -> Vec<Verdict<&'static str>> {
         self.now += WINDOW;
         let samples: Vec<_> = latencies.iter().map(|(bookie, ms)| (*bookie, MS * *ms)).collect();
@@ -25,7 +25,7 @@ impl World {
         std::iter::from_fn(|| self.machine.poll(self.now)).collect()
     }
 
-    /// Windows until something is to be done; gives that and how long it took.
+    /// Runs windows until there is a verdict, and returns it with the elapsed time.
     fn until_verdict(&mut self, latencies: &[(&'static str, u32)]) -> (Verdict<&'static str>, Duration) {
         let from = self.now;
         for _ in 0..1_000 {
@@ -36,7 +36,8 @@ impl World {
         panic!("no verdict in 1,000 windows");
     }
 
-    /// Probes of `bookie` that take so long, until it is taken back; gives how many there were, at most 100.
+    /// Answers every probe of `bookie` with the latency `took` until the bookie is readmitted. Returns the
+    /// number of probes, at most 100.
     fn probe_until_readmitted(&mut self, bookie: &'static str, took: Option<Duration>) -> usize {
         let mut probes = 0;
         while probes < 100 {
@@ -75,7 +76,7 @@ fn nobody_is_slow_when_all_are_or_when_it_is_a_matter_of_milliseconds() {
     for _ in 0..100 {
         assert_eq!(world.window(&[("a", 500), ("b", 450), ("c", 900)]), []);
         assert_eq!(world.window(&[("a", 1), ("b", 1), ("c", 90)]), []);
-        // One peer proves nothing: it may be the odd one.
+        // One peer is not enough for a comparison, because that peer may be the outlier.
         assert_eq!(world.window(&[("a", 1), ("c", 900)]), []);
     }
 }
@@ -128,7 +129,7 @@ fn at_most_a_third_is_set_aside_and_one_at_a_time() {
         quarantined +=
             verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Quarantined { .. })).count();
     }
-    assert_eq!(quarantined, 2, "two of seven");
+    assert_eq!(quarantined, 2, "at most two of seven bookies may be quarantined");
 }
 
 #[test]
