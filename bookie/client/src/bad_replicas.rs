@@ -56,7 +56,7 @@ impl BadReplicas {
         }
     }
 
-    pub(crate) fn told(&self) -> BadReplicaReport {
+    pub(crate) fn snapshot(&self) -> BadReplicaReport {
         let state = self.state();
         BadReplicaReport { total: state.total, recent: state.recent.iter().cloned().collect() }
     }

@@ -4,11 +4,11 @@ use crate::bad_replicas::{BadReplica, BadReplicaReport, BadReplicas};
 use crate::config::ClientConfig;
 use crate::connection::{Context, Load};
 use crate::error::LedgerError;
-use crate::ids::Ids;
+use crate::ids::LedgerIdAllocator;
 use crate::info::{self, DiskSpace};
 use crate::last_segment::LastSegment;
 use crate::metadata;
-use crate::placement::{PlacementPolicy, Space, TopologyWatch};
+use crate::placement::{FreeSpaceCache, PlacementPolicy, TopologyWatch};
 use crate::pool::Pool;
 use crate::protocol::quorum::Quorum;
 use crate::reader::Reader;
@@ -51,11 +51,11 @@ struct Shared {
     metadata: SharedMetadata,
     directory: BookieDirectory,
     topology: TopologyWatch,
-    space: Space,
+    space: FreeSpaceCache,
     pool: Pool,
     env: Environment,
     config: ClientConfig,
-    ids: Arc<Ids>,
+    ids: Arc<LedgerIdAllocator>,
     reused_ids: ReusedIds,
     bad_replicas: BadReplicas,
 }
@@ -73,12 +73,12 @@ impl Client {
         let tls = tls.map_err(|error| LedgerError::Tls(error.to_string()))?.map(Arc::new);
         let directory = BookieDirectory::follow(metadata.clone()).await?;
         let topology = TopologyWatch::follow(metadata.clone()).await?;
-        let space = Space::default();
+        let space = FreeSpaceCache::default();
         let load = Arc::new(Load::new(config.lag_bytes_max));
         let context = Context { directory: directory.clone(), env: env.clone(), tls, load };
         let pool = Pool::new(context, config.slow);
-        let ids = Arc::new(Ids::new(metadata.clone(), env.clock.clone()));
-        health::watch_over(&pool, ids.clone());
+        let ids = Arc::new(LedgerIdAllocator::new(metadata.clone(), env.clock.clone()));
+        health::spawn_latency_monitor(&pool, ids.clone());
         let shared = Shared {
             metadata,
             directory,
@@ -124,7 +124,7 @@ impl Client {
         id: LedgerId,
         options: LedgerOptions,
     ) -> Result<Option<Writer>, LedgerError> {
-        if !reused_ids::wait_for_fit(self, id, options.ensemble as usize).await? {
+        if !reused_ids::wait_for_eligible(self, id, options.ensemble as usize).await? {
             return Ok(None);
         }
         let draft = self.draft(id, options)?;
@@ -142,7 +142,7 @@ impl Client {
     pub async fn open(&self, id: LedgerId, password: &[u8]) -> Result<Reader, LedgerError> {
         let record = metadata::read(self.metadata_store(), id).await?.metadata;
         check_password(id, &record, password)?;
-        let reader = Reader::of_record(self.clone(), id, record.clone())?;
+        let reader = Reader::from_metadata(self.clone(), id, record.clone())?;
         if !matches!(record.state, LedgerState::Closed { .. })
             && let Some(last) = LastSegment::plain(self, id, &record)?.last_add_confirmed().await?
         {
@@ -160,7 +160,7 @@ impl Client {
         let versioned = metadata::read(self.metadata_store(), id).await?;
         check_password(id, &versioned.metadata, password)?;
         let closed = recovery::recover(self, id, versioned).await?;
-        Reader::of_record(self.clone(), id, closed)
+        Reader::from_metadata(self.clone(), id, closed)
     }
 
     /// Deletes a ledger's metadata. The bookies garbage-collect its entries later. Returns
@@ -187,7 +187,7 @@ impl Client {
     /// Returns the corrupt replicas that this client has read. Each of those reads fell back to another
     /// replica or failed.
     pub fn bad_replicas(&self) -> BadReplicaReport {
-        self.shared.bad_replicas.told()
+        self.shared.bad_replicas.snapshot()
     }
 
     /// Queries the disk space of the bookie at `host:port`. Returns `None` if the bookie does not respond or
@@ -204,7 +204,7 @@ impl Client {
         &self.shared.config
     }
 
-    pub(crate) fn ids(&self) -> &Ids {
+    pub(crate) fn ids(&self) -> &LedgerIdAllocator {
         &self.shared.ids
     }
 
@@ -224,7 +224,7 @@ impl Client {
         &self.shared.topology
     }
 
-    pub(crate) fn space(&self) -> &Space {
+    pub(crate) fn space(&self) -> &FreeSpaceCache {
         &self.shared.space
     }
 

@@ -3,8 +3,8 @@
 
 use crate::client::{Client, LedgerOptions};
 use crate::error::LedgerError;
-use crate::metadata::Versioned;
-use crate::placement::{self, Needs, PlacementError};
+use crate::metadata::VersionedMetadata;
+use crate::placement::{self, Constraints, PlacementError};
 use crate::protocol::quorum::Quorum;
 use crate::writer::Writer;
 use magnetar_common::metadata::{Expect, MetadataError, Op, Version};
@@ -49,8 +49,8 @@ impl Client {
         let invalid = |error: &dyn std::fmt::Display| MetadataError::Unavailable(error.to_string());
         let quorum = Quorum::new(options.ensemble, options.write_quorum, options.ack_quorum)
             .map_err(|error| invalid(&error))?;
-        let fit = self.reused_ids().fit(id);
-        let ensemble = self.choose_ensemble(fit.as_deref(), &options, quorum.ensemble())?;
+        let eligible = self.reused_ids().eligible(id);
+        let ensemble = self.choose_ensemble(eligible.as_deref(), &options, quorum.ensemble())?;
         let random = self.env().random.next_u64() >> 1;
         let record = LedgerMetadata {
             ensemble_size: options.ensemble,
@@ -64,14 +64,14 @@ impl Client {
             custom: options.custom,
             c_token: i64::try_from(random).ok(),
         };
-        Ok(Draft { id, quorum, record, is_new: fit.is_some() })
+        Ok(Draft { id, quorum, record, is_new: eligible.is_some() })
     }
 
     /// Returns the writer of a ledger that the caller created by applying [`Draft::put`]. `version` is the
     /// version that the transaction returned for the ledger's key.
     pub fn begin(&self, draft: Draft, version: Version) -> Writer {
         self.reused_ids().forget(draft.id);
-        let current = Versioned { metadata: draft.record, version };
+        let current = VersionedMetadata { metadata: draft.record, version };
         Writer::new(self.clone(), draft.id, draft.quorum, current)
     }
 
@@ -83,16 +83,16 @@ impl Client {
 
     fn choose_ensemble(
         &self,
-        fit: Option<&[BookieId]>,
+        eligible: Option<&[BookieId]>,
         options: &LedgerOptions,
         size: usize,
     ) -> Result<Vec<BookieId>, LedgerError> {
         let bookies = self.directory().now();
         let writable = bookies.writable().map(|(bookie, _)| bookie.clone());
-        let (fit, unfit): (Vec<_>, Vec<_>) =
-            writable.partition(|bookie| fit.is_none_or(|fit| fit.binary_search(bookie).is_ok()));
-        let found = fit.len();
-        match placement::ensemble(self, &Needs::of_options(options), size, &unfit) {
+        let (eligible, ineligible): (Vec<_>, Vec<_>) = writable
+            .partition(|bookie| eligible.is_none_or(|eligible| eligible.binary_search(bookie).is_ok()));
+        let found = eligible.len();
+        match placement::ensemble(self, &Constraints::from_options(options), size, &ineligible) {
             Err(PlacementError::TooFewBookies { .. }) if found < size => {
                 Err(LedgerError::TooFewRegistered { needed: size, found })
             }

@@ -2,8 +2,8 @@
 
 use crate::client::Client;
 use crate::error::LedgerError;
-use crate::metadata::{self, Versioned};
-use crate::placement::{self, Needs, Trust};
+use crate::metadata::{self, VersionedMetadata};
+use crate::placement::{self, Constraints, Trust};
 use crate::protocol::quorum::Slots;
 use crate::protocol::record;
 use crate::reused_ids;
@@ -14,21 +14,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Delay between retries while the metadata store is unavailable.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for the read that checks whether the metadata store is available before an optional ensemble
 /// change. It is short because acknowledgements can stall during the wait. A spurious timeout only delays the
 /// bookie's replacement by a second.
-const SILENCE: Duration = Duration::from_millis(200);
+const METADATA_READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Interval between checks of whether the metadata store is available again, after an ensemble change was
 /// postponed.
-const POSTPONED: Duration = Duration::from_secs(1);
+const METADATA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The outcome of an ensemble change.
-pub(crate) enum Change {
+pub(crate) enum ChangeOutcome {
     /// The new ensemble is stored in the ledger's metadata. `slots` are the ensemble positions whose bookie
     /// was replaced.
-    Made { current: Versioned, slots: Slots },
+    Stored { current: VersionedMetadata, slots: Slots },
     /// No replacement bookie is available. The metadata was not changed.
     NoReplacement,
     /// The metadata store is unavailable, and the writer can continue with its current ensemble. The metadata
@@ -58,36 +58,37 @@ pub(crate) struct Request {
 /// writer continued with the old bookies, the writer would acknowledge entries that a new reader cannot find.
 pub(crate) async fn change(
     client: Client,
-    mut current: Versioned,
+    mut current: VersionedMetadata,
     request: Request,
     awaits: AwaitsMetadata,
-) -> Change {
+) -> ChangeOutcome {
     let Request { id, first_entry, failed, required } = request;
     let before = current.metadata.last_segment().1.to_vec();
-    let needs = Needs::of_record(&current.metadata);
+    let constraints = Constraints::from_metadata(&current.metadata);
     let trust = if required { Trust::First } else { Trust::Only };
-    let mut unfit = Vec::new();
+    let mut ineligible = Vec::new();
     let (ensemble, slots) = loop {
-        let (ensemble, slots) = placement::replace(&client, &needs, &before, failed, &unfit, trust);
+        let (ensemble, slots) =
+            placement::replace(&client, &constraints, &before, failed, &ineligible, trust);
         if slots.is_empty() {
-            return Change::NoReplacement;
+            return ChangeOutcome::NoReplacement;
         }
         let chosen = slots.iter().map(|slot| ensemble[slot].clone()).collect();
-        let refused = reused_ids::unfit(&client, id, &current.metadata, chosen).await;
-        if refused.is_empty() {
+        let rejected = reused_ids::ineligible(&client, id, &current.metadata, chosen).await;
+        if rejected.is_empty() {
             break (ensemble, slots);
         }
-        unfit.extend(refused);
+        ineligible.extend(rejected);
     };
     if !required {
-        match answered_soon(&client, id).await {
+        match read_with_timeout(&client, id).await {
             Some(Ok(read)) => current = read,
             None | Some(Err(LedgerError::Metadata(_))) => {
                 tracing::warn!(ledger = %id, "the metadata store is unavailable; postponing the ensemble change and continuing \
                      without the failed bookies");
-                return Change::Postponed;
+                return ChangeOutcome::Postponed;
             }
-            Some(Err(_)) => return Change::TakenOver,
+            Some(Err(_)) => return ChangeOutcome::TakenOver,
         }
     }
     loop {
@@ -98,7 +99,7 @@ pub(crate) async fn change(
         match metadata::update(client.metadata_store(), id, current, change).await {
             Ok(current) => {
                 awaits.store(false, Ordering::Relaxed);
-                return Change::Made { current, slots };
+                return ChangeOutcome::Stored { current, slots };
             }
             Err(LedgerError::Metadata(error)) => {
                 tracing::warn!(ledger = %id, %error, "could not store the ledger's new ensemble; retrying");
@@ -106,16 +107,16 @@ pub(crate) async fn change(
             Err(error) => {
                 tracing::warn!(ledger = %id, %error, "could not change the ensemble because the ledger was taken over or its metadata is \
                      unusable; the writer stops");
-                return Change::TakenOver;
+                return ChangeOutcome::TakenOver;
             }
         }
         awaits.store(true, Ordering::Relaxed);
         current = loop {
-            client.env().clock.sleep(RETRY_PAUSE).await;
+            client.env().clock.sleep(RETRY_DELAY).await;
             match metadata::read(client.metadata_store(), id).await {
                 Ok(current) => break current,
                 Err(LedgerError::Metadata(_)) => {}
-                Err(_) => return Change::TakenOver,
+                Err(_) => return ChangeOutcome::TakenOver,
             }
         };
     }
@@ -123,19 +124,19 @@ pub(crate) async fn change(
 
 /// Waits until the metadata store responds to a read of the ledger again, even with "not found". The caller
 /// then retries the postponed ensemble change.
-pub(crate) async fn answers_again(client: Client, id: LedgerId) {
+pub(crate) async fn wait_for_metadata_store(client: Client, id: LedgerId) {
     loop {
-        client.env().clock.sleep(POSTPONED).await;
-        if !matches!(answered_soon(&client, id).await, None | Some(Err(LedgerError::Metadata(_)))) {
+        client.env().clock.sleep(METADATA_CHECK_INTERVAL).await;
+        if !matches!(read_with_timeout(&client, id).await, None | Some(Err(LedgerError::Metadata(_)))) {
             return;
         }
     }
 }
 
 /// Reads the ledger's metadata. Returns `None` if the read times out.
-async fn answered_soon(client: &Client, id: LedgerId) -> Option<Result<Versioned, LedgerError>> {
+async fn read_with_timeout(client: &Client, id: LedgerId) -> Option<Result<VersionedMetadata, LedgerError>> {
     tokio::select! {
         read = metadata::read(client.metadata_store(), id) => Some(read),
-        () = client.env().clock.sleep(SILENCE) => None,
+        () = client.env().clock.sleep(METADATA_READ_TIMEOUT) => None,
     }
 }

@@ -5,7 +5,7 @@
 //! has no metadata, so no reader sees them and the bookies garbage-collect them.
 
 use crate::connection::{Add, AddReply};
-use crate::ids::Ids;
+use crate::ids::LedgerIdAllocator;
 use crate::pool::Pool;
 use crate::protocol::slow_bookies::Verdict;
 use crate::protocol::writer::AddOutcome;
@@ -24,13 +24,13 @@ use tokio::sync::{OnceCell, mpsc};
 const WINDOW: Duration = Duration::from_millis(250);
 /// Number of windows between repeated notifications to the writers while a bookie is quarantined. They are
 /// repeated because replacements are rate-limited, so not every ledger can replace the bookie at once.
-const REMIND_WINDOWS: u32 = 4;
+const RENOTIFY_WINDOWS: u32 = 4;
 /// Payload size of a latency probe, which is enough to make the bookie write a journal page.
 const PROBE_BYTES: usize = 64;
 
 /// Spawns the task that monitors bookie latency until the pool is dropped. The task sleeps while no entries
 /// are sent and no bookie is quarantined.
-pub(crate) fn watch_over(pool: &Pool, ids: Arc<Ids>) {
+pub(crate) fn spawn_latency_monitor(pool: &Pool, ids: Arc<LedgerIdAllocator>) {
     let clock = pool.context().env.clock.clone();
     let (weak, wake) = pool.downgrade();
     let probes = Arc::new(Probes { ids, ledger: OnceCell::new(), next: AtomicU64::new(0) });
@@ -46,12 +46,12 @@ pub(crate) fn watch_over(pool: &Pool, ids: Arc<Ids>) {
             clock.sleep(WINDOW).await;
             let Some(pool) = weak.upgrade() else { return };
             windows = windows.wrapping_add(1);
-            window(&pool, &probes, windows.is_multiple_of(REMIND_WINDOWS));
+            evaluate_window(&pool, &probes, windows.is_multiple_of(RENOTIFY_WINDOWS));
         }
     });
 }
 
-fn window(pool: &Pool, probes: &Arc<Probes>, remind: bool) {
+fn evaluate_window(pool: &Pool, probes: &Arc<Probes>, renotify: bool) {
     let now = pool.context().env.clock.now();
     let latencies = pool.take_latencies();
     let bookies = pool.context().directory.now();
@@ -59,17 +59,17 @@ fn window(pool: &Pool, probes: &Arc<Probes>, remind: bool) {
         bookies.writable().chain(bookies.read_only()).map(|(id, _)| id.clone()).collect();
     let mut slow = pool.slow();
     slow.on_window(now, &latencies, &registered);
-    let mut tell = remind && slow.any_quarantined();
+    let mut notify = renotify && slow.any_quarantined();
     while let Some(verdict) = slow.poll(now) {
         match verdict {
             Verdict::Quarantined { bookie, latency, peers } => {
                 tracing::warn!(%bookie, ?latency, ?peers, "a bookie is much slower than its peers; quarantining it and replacing it in open \
                      ledgers where possible");
-                tell = true;
+                notify = true;
             }
             Verdict::Readmitted(bookie) => {
                 tracing::info!(%bookie, "a quarantined bookie is as fast as its peers again; using it for new ensembles");
-                tell = true;
+                notify = true;
             }
             Verdict::Probe(bookie) => {
                 let (pool, probes) = (pool.clone(), probes.clone());
@@ -82,13 +82,13 @@ fn window(pool: &Pool, probes: &Arc<Probes>, remind: bool) {
         }
     }
     drop(slow);
-    if tell {
-        pool.tell_slow();
+    if notify {
+        pool.notify_slow_change();
     }
 }
 
 struct Probes {
-    ids: Arc<Ids>,
+    ids: Arc<LedgerIdAllocator>,
     /// The ledger id that probes are written to. It is allocated by the first probe.
     ledger: OnceCell<LedgerId>,
     next: AtomicU64,
@@ -121,6 +121,6 @@ impl Probes {
     }
 
     async fn ledger(&self) -> Result<LedgerId, MetadataError> {
-        self.ledger.get_or_try_init(|| self.ids.take()).await.copied()
+        self.ledger.get_or_try_init(|| self.ids.allocate()).await.copied()
     }
 }

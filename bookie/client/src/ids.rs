@@ -20,10 +20,10 @@ const HALF_MAX: u64 = i32::MAX as u64;
 /// One hour in milliseconds. The upper half of a new id range is at least the number of hours since 1970. The
 /// range is therefore unused even after another restore, and ids stay below 2^53, which every JSON parser
 /// represents exactly.
-const UNIT_MS: u64 = 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
 
 /// One process's allocator of cluster-wide ledger ids.
-pub(crate) struct Ids {
+pub(crate) struct LedgerIdAllocator {
     metadata: SharedMetadata,
     clock: SharedClock,
     /// The upper 32 bits of the newest id range that this process has seen.
@@ -31,47 +31,48 @@ pub(crate) struct Ids {
     /// The upper 32 bits of the id range that was current when this process allocated its first id.
     first: OnceLock<u64>,
     /// An exclusive upper bound of the ids that this process has allocated.
-    given: AtomicU64,
+    allocated_below: AtomicU64,
 }
 
-impl Ids {
+impl LedgerIdAllocator {
     pub(crate) fn new(metadata: SharedMetadata, clock: SharedClock) -> Self {
-        let (high, given) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { metadata, clock, high, first: OnceLock::new(), given }
+        let (high, allocated_below) = (AtomicU64::new(0), AtomicU64::new(0));
+        Self { metadata, clock, high, first: OnceLock::new(), allocated_below }
     }
 
     /// Allocates a ledger id that, according to the metadata store, no other client has received.
-    pub(crate) async fn take(&self) -> Result<LedgerId, MetadataError> {
+    pub(crate) async fn allocate(&self) -> Result<LedgerId, MetadataError> {
         loop {
             // Ids increase, so a new id must be above every id that was allocated before this request. A
             // lower id means that the counter was reset.
-            let given = self.given.load(Ordering::SeqCst);
+            let allocated_below = self.allocated_below.load(Ordering::SeqCst);
             let high = self.high.load(Ordering::SeqCst);
             let counter =
                 if high == 0 { layout::LEDGER_IDS.to_owned() } else { layout::long_ledger_ids(high) };
-            let (recorded, count) = tokio::join!(self.recorded(), self.metadata.next_sequence(&counter));
-            let (recorded, count) = (recorded?, count?);
-            self.first.get_or_init(|| recorded);
-            if recorded > high {
-                self.high.fetch_max(recorded, Ordering::SeqCst);
+            let (registered_range, count) =
+                tokio::join!(self.registered_range(), self.metadata.next_sequence(&counter));
+            let (registered_range, count) = (registered_range?, count?);
+            self.first.get_or_init(|| registered_range);
+            if registered_range > high {
+                self.high.fetch_max(registered_range, Ordering::SeqCst);
                 continue;
             }
             let id = LedgerId(high << 32 | count);
-            if recorded == high && count < HALF_MAX && id.0 >= given {
-                self.given.fetch_max(id.0 + 1, Ordering::SeqCst);
+            if registered_range == high && count < HALF_MAX && id.0 >= allocated_below {
+                self.allocated_below.fetch_max(id.0 + 1, Ordering::SeqCst);
                 return Ok(id);
             }
-            self.leap_over(id).await?;
+            self.start_new_range(id).await?;
         }
     }
 
     /// Starts a new id range above `id`, unless another client has already done so.
-    pub(crate) async fn leap_over(&self, id: LedgerId) -> Result<(), MetadataError> {
+    pub(crate) async fn start_new_range(&self, id: LedgerId) -> Result<(), MetadataError> {
         let from = id.0 >> 32;
-        if self.recorded().await? > from {
+        if self.registered_range().await? > from {
             return Ok(());
         }
-        let high = (from + 1).max(self.clock.unix_ms() / UNIT_MS);
+        let high = (from + 1).max(self.clock.unix_ms() / HOUR_MS);
         if high > HALF_MAX {
             return Err(MetadataError::Refused("all ledger ids are exhausted".into()));
         }
@@ -90,15 +91,15 @@ impl Ids {
 
     /// Returns whether the id belongs to a range that started while this process was running. No earlier
     /// ledger can have had such an id.
-    pub(crate) fn is_certain(&self, id: LedgerId) -> bool {
+    pub(crate) fn is_in_new_range(&self, id: LedgerId) -> bool {
         self.first.get().is_some_and(|first| id.0 >> 32 > *first)
     }
 
     /// Returns the upper 32 bits of the highest id range that is registered in the metadata store, or 0 if
     /// there is none.
-    async fn recorded(&self) -> Result<u64, MetadataError> {
-        let recorded = self.metadata.children(layout::LEDGER_IDS_LONG).await?;
-        let highs = recorded.iter().filter_map(|name| name.strip_prefix("HOB-")?.parse().ok());
+    async fn registered_range(&self) -> Result<u64, MetadataError> {
+        let registered_range = self.metadata.children(layout::LEDGER_IDS_LONG).await?;
+        let highs = registered_range.iter().filter_map(|name| name.strip_prefix("HOB-")?.parse().ok());
         Ok(highs.max().unwrap_or(0))
     }
 }
@@ -110,8 +111,8 @@ mod tests {
     use magnetar_common::metadata::MemoryStore;
     use std::sync::Arc;
 
-    fn ids(metadata: &SharedMetadata) -> Ids {
-        Ids::new(metadata.clone(), Arc::new(SystemClock::default()))
+    fn ids(metadata: &SharedMetadata) -> LedgerIdAllocator {
+        LedgerIdAllocator::new(metadata.clone(), Arc::new(SystemClock::default()))
     }
 
     fn store() -> SharedMetadata {
@@ -119,41 +120,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ids_are_counted_from_nought_on() {
+    async fn ids_are_allocated_sequentially_from_zero() {
         let metadata = store();
         let (a, b) = (ids(&metadata), ids(&metadata));
-        let taken = [a.take().await, b.take().await, a.take().await].map(|id| id.expect("an id").0);
+        let taken =
+            [a.allocate().await, b.allocate().await, a.allocate().await].map(|id| id.expect("an id").0);
         assert_eq!(taken, [0, 1, 2]);
     }
 
     #[tokio::test]
-    async fn after_a_leap_everybody_goes_on_above_all_that_was_given_out() {
+    async fn all_clients_allocate_from_a_new_range_once_it_starts() {
         let metadata = store();
         let (a, b, late) = (ids(&metadata), ids(&metadata), ids(&metadata));
-        let old = a.take().await.expect("an id");
-        b.take().await.expect("an id");
-        a.leap_over(old).await.expect("a leap");
-        let (mine, theirs) = (a.take().await.expect("an id"), b.take().await.expect("an id"));
+        let old = a.allocate().await.expect("an id");
+        b.allocate().await.expect("an id");
+        a.start_new_range(old).await.expect("a new range starts");
+        let (mine, theirs) = (a.allocate().await.expect("an id"), b.allocate().await.expect("an id"));
         assert!(mine.0 >> 32 > 0 && theirs > mine, "{mine} {theirs}");
         assert!(theirs.0 < 1 << 53, "{theirs}");
-        let latest = late.take().await.expect("an id");
-        assert!(a.is_certain(mine) && b.is_certain(theirs) && !late.is_certain(latest));
+        let latest = late.allocate().await.expect("an id");
+        assert!(a.is_in_new_range(mine) && b.is_in_new_range(theirs) && !late.is_in_new_range(latest));
         // A second client that detects the reuse later does not start another range.
-        b.leap_over(old).await.expect("no leap");
-        assert_eq!(b.take().await.expect("an id").0 >> 32, mine.0 >> 32);
+        b.start_new_range(old).await.expect("the new range is reused");
+        assert_eq!(b.allocate().await.expect("an id").0 >> 32, mine.0 >> 32);
     }
 
     #[tokio::test]
-    async fn a_store_that_has_gone_back_under_a_running_process_is_noticed_by_the_number() {
+    async fn a_running_process_detects_a_reset_counter() {
         let mut ids = ids(&store());
         for _ in 0..10 {
-            ids.take().await.expect("an id");
+            ids.allocate().await.expect("an id");
         }
         ids.metadata = store();
-        let next = ids.take().await.expect("an id");
+        let next = ids.allocate().await.expect("an id");
         assert!(next.0 >> 32 > 0, "{next}");
         ids.metadata = store();
-        let after = ids.take().await.expect("an id");
+        let after = ids.allocate().await.expect("an id");
         assert!(after.0 >> 32 > next.0 >> 32, "{after}");
     }
 }

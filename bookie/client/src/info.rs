@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Timeout for connecting to the bookie, sending one request and receiving its response.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size. It fits the entry list of a ledger whose entries are maximally fragmented on the
 /// bookie.
 const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -32,15 +32,15 @@ pub struct DiskSpace {
 
 /// An error from a request for a bookie's entry list or disk space.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum InfoError {
     #[error("the connection to the bookie failed: {0}")]
     Io(#[from] std::io::Error),
-    #[error("the bookie did not respond within {} s", ANSWER_MAX.as_secs())]
-    Silent,
+    #[error("the bookie did not respond within {} s", REQUEST_TIMEOUT.as_secs())]
+    Timeout,
     #[error("the bookie rejected the request: {0:?}")]
-    Refused(Code),
+    Rejected(Code),
     #[error("the bookie's response is malformed")]
-    Senseless,
+    Malformed,
 }
 
 /// Fetches the encoded list of a ledger's entries on a bookie. Returns `None` if the bookie confirms that it
@@ -49,48 +49,48 @@ pub(crate) async fn entries(
     context: &Context,
     address: &str,
     ledger: LedgerId,
-) -> Result<Option<Bytes>, AskError> {
+) -> Result<Option<Bytes>, InfoError> {
     let request = Request {
         get_list_of_entries_of_ledger_request: Some(v3::GetListOfEntriesOfLedgerRequest {
             ledger_id: ledger.to_wire(),
         }),
-        ..question(OperationType::GetListOfEntriesOfLedger)
+        ..new_request(OperationType::GetListOfEntriesOfLedger)
     };
-    let response = ask(context, address, &request).await?;
+    let response = send_request(context, address, &request).await?;
     match Code::from_v3(response.status) {
         Code::NoLedger => return Ok(None),
         Code::Ok => {}
-        code => return Err(AskError::Refused(code)),
+        code => return Err(InfoError::Rejected(code)),
     }
-    let list = response.get_list_of_entries_of_ledger_response.ok_or(AskError::Senseless)?;
+    let list = response.get_list_of_entries_of_ledger_response.ok_or(InfoError::Malformed)?;
     if list.ledger_id != ledger.to_wire() || Code::from_v3(list.status) != Code::Ok {
-        return Err(AskError::Senseless);
+        return Err(InfoError::Malformed);
     }
-    list.availability_of_entries_of_ledger.map(Some).ok_or(AskError::Senseless)
+    list.availability_of_entries_of_ledger.map(Some).ok_or(InfoError::Malformed)
 }
 
-pub(crate) async fn disk_space(context: &Context, address: &str) -> Result<DiskSpace, AskError> {
+pub(crate) async fn disk_space(context: &Context, address: &str) -> Result<DiskSpace, InfoError> {
     let request = Request {
         get_bookie_info_request: Some(v3::GetBookieInfoRequest { requested: Some(CAPACITY_AND_FREE) }),
-        ..question(OperationType::GetBookieInfo)
+        ..new_request(OperationType::GetBookieInfo)
     };
-    let response = ask(context, address, &request).await?;
+    let response = send_request(context, address, &request).await?;
     if Code::from_v3(response.status) != Code::Ok {
-        return Err(AskError::Refused(Code::from_v3(response.status)));
+        return Err(InfoError::Rejected(Code::from_v3(response.status)));
     }
-    let info = response.get_bookie_info_response.ok_or(AskError::Senseless)?;
-    let bytes = |told: Option<i64>| u64::try_from(told?).ok();
-    let free_bytes = bytes(info.free_disk_space).ok_or(AskError::Senseless)?;
+    let info = response.get_bookie_info_response.ok_or(InfoError::Malformed)?;
+    let bytes = |reported: Option<i64>| u64::try_from(reported?).ok();
+    let free_bytes = bytes(info.free_disk_space).ok_or(InfoError::Malformed)?;
     Ok(DiskSpace { free_bytes, total_bytes: bytes(info.total_disk_capacity).unwrap_or(0) })
 }
 
 /// Builds an empty request for the operation. The transaction id is constant, because each connection carries
 /// only one request.
-fn question(operation: OperationType) -> Request {
+fn new_request(operation: OperationType) -> Request {
     Request { header: v3::request_header(operation, 1), ..Request::default() }
 }
 
-async fn ask(context: &Context, address: &str, request: &Request) -> Result<Response, AskError> {
+async fn send_request(context: &Context, address: &str, request: &Request) -> Result<Response, InfoError> {
     let exchange = async {
         let Stream { mut reader, mut writer, .. } = context.dial(address).await?;
         let mut buffer = BytesMut::new();
@@ -100,16 +100,16 @@ async fn ask(context: &Context, address: &str, request: &Request) -> Result<Resp
         buffer.clear();
         let mut decoder = frame::Decoder::new(FRAME_BYTES_MAX);
         loop {
-            if let Some(packet) = decoder.decode(&mut buffer).map_err(|_| AskError::Senseless)? {
-                return v3::decode_response(packet).map_err(|_| AskError::Senseless);
+            if let Some(packet) = decoder.decode(&mut buffer).map_err(|_| InfoError::Malformed)? {
+                return v3::decode_response(packet).map_err(|_| InfoError::Malformed);
             }
             if reader.read_buf(&mut buffer).await? == 0 {
-                return Err(AskError::Io(std::io::ErrorKind::UnexpectedEof.into()));
+                return Err(InfoError::Io(std::io::ErrorKind::UnexpectedEof.into()));
             }
         }
     };
     tokio::select! {
         answer = exchange => answer,
-        () = context.env.clock.sleep(ANSWER_MAX) => Err(AskError::Silent),
+        () = context.env.clock.sleep(REQUEST_TIMEOUT) => Err(InfoError::Timeout),
     }
 }

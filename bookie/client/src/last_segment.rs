@@ -70,8 +70,9 @@ impl<'a> LastSegment<'a> {
     /// response. With fencing reads, the old writer cannot get another entry acknowledged after this returns.
     pub(crate) async fn last_add_confirmed(&self) -> Result<Option<EntryId>, LedgerError> {
         let mut machine = FenceMachine::new(self.quorum, self.segment_start);
-        let mut answers: FuturesUnordered<_> =
-            (0..self.ensemble.len()).map(|slot| async move { (slot, self.ask(slot, None).await) }).collect();
+        let mut answers: FuturesUnordered<_> = (0..self.ensemble.len())
+            .map(|slot| async move { (slot, self.read_from(slot, None).await) })
+            .collect();
         while let Some((slot, answer)) = answers.next().await {
             machine.on_answer(slot, answer?);
             if let Progress::Done(start) = machine.progress() {
@@ -85,7 +86,7 @@ impl<'a> LastSegment<'a> {
     }
 
     /// Reads an entry from the bookie in `slot`. If `entry` is `None`, reads the newest entry on that bookie.
-    pub(crate) async fn ask(&self, slot: usize, entry: Option<EntryId>) -> Result<Answer, LedgerError> {
+    pub(crate) async fn read_from(&self, slot: usize, entry: Option<EntryId>) -> Result<Answer, LedgerError> {
         let connection = self.client.pool().get(&self.ensemble[slot]);
         Ok(match connection.read(self.id, entry, self.flags, self.key).await {
             Some((Code::Ok, Some(body))) => match self.digest.open(body, self.id, entry) {

@@ -8,17 +8,17 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 
 /// A ledger's metadata, with the store version that a compare-and-set needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Versioned {
+pub(crate) struct VersionedMetadata {
     pub(crate) metadata: LedgerMetadata,
     pub(crate) version: Version,
 }
 
 /// Reads and decodes a ledger's metadata.
-pub(crate) async fn read(store: &SharedMetadata, ledger: LedgerId) -> Result<Versioned, LedgerError> {
+pub(crate) async fn read(store: &SharedMetadata, ledger: LedgerId) -> Result<VersionedMetadata, LedgerError> {
     let value = store.get(&ledger_path(ledger)).await?.ok_or(LedgerError::NoSuchLedger(ledger))?;
     let metadata = LedgerMetadata::decode(&value.bytes)
         .map_err(|error| LedgerError::DamagedMetadata { ledger, reason: error.to_string() })?;
-    Ok(Versioned { metadata, version: value.version })
+    Ok(VersionedMetadata { metadata, version: value.version })
 }
 
 /// Updates a ledger's metadata by compare-and-set, starting from `current`, and returns the resulting
@@ -27,16 +27,16 @@ pub(crate) async fn read(store: &SharedMetadata, ledger: LedgerId) -> Result<Ver
 pub(crate) async fn update(
     store: &SharedMetadata,
     ledger: LedgerId,
-    mut current: Versioned,
+    mut current: VersionedMetadata,
     change: impl Fn(&LedgerMetadata) -> Result<Option<LedgerMetadata>, LedgerError>,
-) -> Result<Versioned, LedgerError> {
+) -> Result<VersionedMetadata, LedgerError> {
     /// Maximum number of compare-and-set attempts. Competing owners cannot cause this many conflicts in a
     /// row, so reaching the limit indicates a faulty store.
     const ATTEMPTS: usize = 20;
     for _ in 0..ATTEMPTS {
         let Some(wanted) = change(&current.metadata)? else { return Ok(current) };
         match store.put(&ledger_path(ledger), wanted.encode(), Expect::Version(current.version)).await {
-            Ok(version) => return Ok(Versioned { metadata: wanted, version }),
+            Ok(version) => return Ok(VersionedMetadata { metadata: wanted, version }),
             // Reading the metadata again shows whether a write with an unknown outcome was applied.
             Err(MetadataError::Conflict { .. } | MetadataError::Unavailable(_)) => {
                 current = read(store, ledger).await?;

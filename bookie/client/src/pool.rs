@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 
 /// Time for which a bookie is avoided after a failure, unless it registers again. A dead bookie's
 /// registration expires within this time.
-const DISTRUST: Duration = Duration::from_secs(30);
+const AVOID_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// A connection pool with two connections per bookie. One carries adds and recovery requests, and keeps a
 /// ledger's requests in order. The other carries reads, so that writers are not affected by large responses
@@ -32,7 +32,7 @@ struct Shared {
     context: Context,
     /// The connections and health of each bookie. The map is bounded by the number of bookies in the
     /// ensembles of the ledgers in use.
-    members: Mutex<HashMap<BookieId, Member>>,
+    members: Mutex<HashMap<BookieId, BookieState>>,
     slow: Mutex<SlowBookies<BookieId>>,
     /// A counter that is incremented to make writers check their ensembles, for example when a bookie is
     /// quarantined or readmitted.
@@ -44,10 +44,10 @@ struct Shared {
     batch_reads: Mutex<Speculation>,
 }
 
-struct Member {
+struct BookieState {
     adds: Connection,
     reads: Option<Connection>,
-    failed: Option<Failed>,
+    failed: Option<Failure>,
     batches: Support,
     /// The add latency counters at the end of the previous window.
     times: AddTimes,
@@ -55,7 +55,7 @@ struct Member {
 
 /// The time of a bookie's last failure, and the bookie's registration at that time.
 #[derive(Clone, Copy)]
-struct Failed {
+struct Failure {
     at: Duration,
     registration: Option<u64>,
 }
@@ -106,7 +106,7 @@ impl Pool {
 
     /// Records that an add to the bookie failed or that the bookie did not respond.
     pub(crate) fn note_failure(&self, bookie: &BookieId) {
-        let failed = Failed { at: self.now(), registration: self.registration(bookie) };
+        let failed = Failure { at: self.now(), registration: self.registration(bookie) };
         self.with_member(bookie, |member| member.failed = Some(failed));
     }
 
@@ -119,8 +119,8 @@ impl Pool {
     pub(crate) fn has_failed(&self, bookie: &BookieId) -> bool {
         let now = self.now();
         let failed = self.members().get(bookie).and_then(|member| member.failed);
-        let lately = failed.filter(|failed| now < failed.at + DISTRUST);
-        lately.is_some_and(|failed| failed.registration == self.registration(bookie))
+        let recent = failed.filter(|failed| now < failed.at + AVOID_AFTER_FAILURE);
+        recent.is_some_and(|failed| failed.registration == self.registration(bookie))
     }
 
     fn registration(&self, bookie: &BookieId) -> Option<u64> {
@@ -128,8 +128,8 @@ impl Pool {
     }
 
     /// Runs a closure that reads or updates whether the bookie supports batch reads.
-    pub(crate) fn batches<T>(&self, bookie: &BookieId, look: impl FnOnce(&mut Support) -> T) -> T {
-        self.with_member(bookie, |member| look(&mut member.batches))
+    pub(crate) fn batches<T>(&self, bookie: &BookieId, access: impl FnOnce(&mut Support) -> T) -> T {
+        self.with_member(bookie, |member| access(&mut member.batches))
     }
 
     /// Locks the latency statistics that decide when a read is hedged. Batch reads and single-entry reads
@@ -150,7 +150,7 @@ impl Pool {
     }
 
     /// Notifies all writers to check their ensembles for slow bookies.
-    pub(crate) fn tell_slow(&self) {
+    pub(crate) fn notify_slow_change(&self) {
         self.shared.slow_version.send_modify(|version| *version += 1);
     }
 
@@ -193,19 +193,19 @@ impl Pool {
         self.shared.context.env.clock.now()
     }
 
-    fn members(&self) -> MutexGuard<'_, HashMap<BookieId, Member>> {
+    fn members(&self) -> MutexGuard<'_, HashMap<BookieId, BookieState>> {
         self.shared.members.lock()
     }
 
-    fn with_member<T>(&self, bookie: &BookieId, look: impl FnOnce(&mut Member) -> T) -> T {
-        let fresh = || Member {
+    fn with_member<T>(&self, bookie: &BookieId, access: impl FnOnce(&mut BookieState) -> T) -> T {
+        let fresh = || BookieState {
             adds: Connection::open(bookie.clone(), self.shared.context.clone()),
             reads: None,
             failed: None,
             batches: Support::default(),
             times: AddTimes::default(),
         };
-        look(self.members().entry_ref(bookie).or_insert_with(fresh))
+        access(self.members().entry_ref(bookie).or_insert_with(fresh))
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use crate::protocol::quorum::Quorum;
-use crate::replicas::Wanted;
+use crate::replicas::ReadRange;
 use crate::view::View;
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -24,7 +24,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn of_record(
+    pub(crate) fn from_metadata(
         client: Client,
         id: LedgerId,
         record: LedgerMetadata,
@@ -75,7 +75,7 @@ impl Reader {
         last: EntryId,
         max_bytes: usize,
     ) -> Result<Vec<(EntryId, Bytes)>, LedgerError> {
-        self.fetch(Wanted { first, last, bytes: max_bytes }).await
+        self.fetch(ReadRange { first, last, bytes: max_bytes }).await
     }
 
     /// Returns the total payload bytes up to and including `entry`, by reading the entry's header from a

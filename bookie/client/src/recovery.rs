@@ -3,15 +3,15 @@
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use crate::last_segment::LastSegment;
-use crate::metadata::{self, Versioned};
-use crate::placement::{self, Needs, Trust};
+use crate::metadata::{self, VersionedMetadata};
+use crate::placement::{self, Constraints, Trust};
 use crate::protocol::quorum::Slots;
 use crate::protocol::record;
 use crate::protocol::recovery::{Action, Recovered, RecoveryFailure, RecoveryMachine};
 use crate::protocol::writer::WriterFailure;
 use crate::reader::Reader;
 use crate::reused_ids;
-use crate::sending::Sending;
+use crate::sending::EnsembleSender;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
@@ -27,54 +27,66 @@ const WINDOW_ENTRIES: u64 = 64;
 pub(crate) async fn recover(
     client: &Client,
     id: LedgerId,
-    current: Versioned,
+    current: VersionedMetadata,
 ) -> Result<LedgerMetadata, LedgerError> {
     let begin = |record: &LedgerMetadata| Ok(record::begin_recovery(record));
     let current = metadata::update(client.metadata_store(), id, current, begin).await?;
     if matches!(current.metadata.state, LedgerState::Closed { .. }) {
         return Ok(current.metadata);
     }
-    let mut copying = Copying::new(client, id, &current.metadata);
-    let Recovered { last_entry, length } = copying.run(&current.metadata).await?;
+    let mut attempt = RecoveryAttempt::new(client, id, &current.metadata);
+    let Recovered { last_entry, length } = attempt.run(&current.metadata).await?;
     let length = match (last_entry, length) {
         (None, _) => 0,
         (Some(_), Some(length)) => length,
         (Some(last), None) => {
-            Reader::of_record(client.clone(), id, current.metadata.clone())?.read_one(last).await?.0.length
+            Reader::from_metadata(client.clone(), id, current.metadata.clone())?
+                .read_one(last)
+                .await?
+                .0
+                .length
         }
     };
     tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered and closed a ledger");
     let state = LedgerState::Closed { last_entry, length };
     let close = |record: &LedgerMetadata| {
-        let damaged =
-            |error: record::NotOurs| LedgerError::DamagedMetadata { ledger: id, reason: error.to_string() };
-        record::close_recovered(record, state, &copying.segments).map_err(damaged)
+        let damaged = |error: record::OwnershipError| LedgerError::DamagedMetadata {
+            ledger: id,
+            reason: error.to_string(),
+        };
+        record::close_recovered(record, state, &attempt.segments).map_err(damaged)
     };
     Ok(metadata::update(client.metadata_store(), id, current, close).await?.metadata)
 }
 
 /// The state of one recovery attempt, including its own ensemble. Recovery replaces failed bookies as a
 /// writer does, but only in memory until the ledger is closed.
-struct Copying<'a> {
+struct RecoveryAttempt<'a> {
     client: &'a Client,
     id: LedgerId,
-    needs: Needs,
-    sending: Sending,
+    constraints: Constraints,
+    sending: EnsembleSender,
     /// The ensemble changes to store when the ledger is closed, keyed by first entry. No key is below the
     /// start of the last stored segment.
     segments: BTreeMap<EntryId, Vec<BookieId>>,
 }
 
-impl<'a> Copying<'a> {
+impl<'a> RecoveryAttempt<'a> {
     fn new(client: &'a Client, id: LedgerId, record: &LedgerMetadata) -> Self {
-        let sending = Sending::new(client.pool().clone(), id, record, Flags::RECOVERY_WRITE);
-        Self { client, id, needs: Needs::of_record(record), sending, segments: BTreeMap::new() }
+        let sending = EnsembleSender::new(client.pool().clone(), id, record, Flags::RECOVERY_WRITE);
+        Self {
+            client,
+            id,
+            constraints: Constraints::from_metadata(record),
+            sending,
+            segments: BTreeMap::new(),
+        }
     }
 
     /// Finds the ledger's last entry, and makes every entry that may have been acknowledged durable on an ack
     /// quorum.
     async fn run(&mut self, record: &LedgerMetadata) -> Result<Recovered, LedgerError> {
-        let asking = LastSegment::fencing(self.client, self.id, record)?;
+        let last_segment = LastSegment::fencing(self.client, self.id, record)?;
         let (start, _) = record.last_segment();
         let mut machine = RecoveryMachine::new(quorum_of(self.id, record)?, start, WINDOW_ENTRIES);
         let mut answers = FuturesUnordered::new();
@@ -85,8 +97,8 @@ impl<'a> Copying<'a> {
             while let Some(action) = machine.poll_action() {
                 match action {
                     Action::Ask { slot, entry } => {
-                        let asking = &asking;
-                        answers.push(async move { (slot, entry, asking.ask(slot, entry).await) });
+                        let last_segment = &last_segment;
+                        answers.push(async move { (slot, entry, last_segment.read_from(slot, entry).await) });
                     }
                     Action::Send { slot, entry } => self.sending.send(slot, entry),
                     Action::Replace { first_entry, failed, required } => {
@@ -104,7 +116,7 @@ impl<'a> Copying<'a> {
             tokio::select! {
                 biased;
                 Some((slot, entry, answer)) = answers.next() => machine.on_answer(slot, entry, answer?),
-                () = self.sending.outcomes() => machine.tell_writer(|writer| self.sending.tell(writer)),
+                () = self.sending.outcomes() => machine.tell_writer(|writer| self.sending.apply_outcomes(writer)),
             }
         }
     }
@@ -119,19 +131,19 @@ impl<'a> Copying<'a> {
         required: bool,
     ) -> Option<Slots> {
         let trust = if required { Trust::First } else { Trust::Only };
-        let (before, mut unfit) = (self.sending.ensemble(), Vec::new());
+        let (before, mut ineligible) = (self.sending.ensemble(), Vec::new());
         let (ensemble, changed) = loop {
             let (ensemble, changed) =
-                placement::replace(self.client, &self.needs, &before, failed, &unfit, trust);
-            let refused = unfit.len();
+                placement::replace(self.client, &self.constraints, &before, failed, &ineligible, trust);
+            let refused = ineligible.len();
             for bookie in changed.iter().map(|slot| &ensemble[slot]) {
                 // The bookie may already hold entries of this ledger from an earlier recovery attempt, which
                 // is allowed.
-                if !reused_ids::takes_copies(self.client, self.id, record, bookie).await {
-                    unfit.push(bookie.clone());
+                if !reused_ids::can_receive_replicas(self.client, self.id, record, bookie).await {
+                    ineligible.push(bookie.clone());
                 }
             }
-            if unfit.len() == refused {
+            if ineligible.len() == refused {
                 break (ensemble, changed);
             }
         };

@@ -26,17 +26,17 @@ const BATCH_ENTRIES_MAX: u64 = 8_192;
 const BODY_OVERHEAD: usize = 64;
 /// Delay before batch reads are retried on a bookie that does not support them. Apache bookies before 4.17
 /// close the connection on a batch read. Until the retry, the client uses slower single-entry reads.
-const BATCH_PAUSE: Duration = Duration::from_secs(60);
+const BATCH_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent single-entry reads. This is enough to hide the round trip without filling a
 /// bookie's queues.
-const SINGLES_MAX: u64 = 256;
+const SINGLE_READS_MAX: u64 = 256;
 /// Number of single-entry reads in the first round. It is small because the entries may be much larger than
 /// expected.
-const SINGLES_MIN: u64 = 16;
+const SINGLE_READS_MIN: u64 = 16;
 
 /// A range of consecutive entries to read, with a size limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct ReadRange {
     pub(crate) first: EntryId,
     pub(crate) last: EntryId,
     /// Maximum total payload bytes. The first entry is returned even if it is larger.
@@ -44,26 +44,26 @@ pub(crate) struct Wanted {
 }
 
 /// The header and payload of an entry whose digest has been verified.
-type Opened = (BodyHeader, Bytes);
+type VerifiedEntry = (BodyHeader, Bytes);
 
 impl Reader {
     /// Reads a range of entries up to its size limit, and verifies each digest. Fails only if the first entry
     /// cannot be read. Cancel-safe.
-    pub(crate) async fn fetch(&self, wanted: Wanted) -> Result<Vec<(EntryId, Bytes)>, LedgerError> {
+    pub(crate) async fn fetch(&self, range: ReadRange) -> Result<Vec<(EntryId, Bytes)>, LedgerError> {
         let mut entries: Vec<(EntryId, Bytes)> = Vec::new();
-        let (mut bytes, mut next) = (0, wanted.first);
-        let mut singles = SINGLES_MIN;
-        while entries.is_empty() || (next <= wanted.last && bytes < wanted.bytes) {
+        let (mut bytes, mut next) = (0, range.first);
+        let mut singles = SINGLE_READS_MIN;
+        while entries.is_empty() || (next <= range.last && bytes < range.bytes) {
             let average = match entries.len() {
                 0 => self.average_entry_bytes(),
                 count => bytes / count,
             };
-            let rest = Wanted { first: next, last: wanted.last, bytes: wanted.bytes.saturating_sub(bytes) };
-            let mut run = self.next_run(rest, average, singles).await;
+            let rest = ReadRange { first: next, last: range.last, bytes: range.bytes.saturating_sub(bytes) };
+            let mut run = self.read_prefix(rest, average, singles).await;
             if let Err(error) = &run
-                && self.is_elsewhere(error).await?
+                && self.reload_if_moved(error).await?
             {
-                run = self.next_run(rest, average, singles).await;
+                run = self.read_prefix(rest, average, singles).await;
             }
             let run = match run {
                 Ok(run) => run,
@@ -74,28 +74,28 @@ impl Reader {
             };
             for (header, payload) in run {
                 assert_eq!(header.entry_id, next, "a read must return consecutive entries in order");
-                if !entries.is_empty() && bytes + payload.len() > wanted.bytes {
+                if !entries.is_empty() && bytes + payload.len() > range.bytes {
                     return Ok(entries);
                 }
                 bytes += payload.len();
                 entries.push((next, payload));
                 next = next.next();
             }
-            singles = (singles * 4).min(SINGLES_MAX);
+            singles = (singles * 4).min(SINGLE_READS_MAX);
         }
         Ok(entries)
     }
 
     /// Reads one entry, and returns its header and payload.
-    pub(crate) async fn read_one(&self, entry: EntryId) -> Result<Opened, LedgerError> {
-        let read = self.single(entry).await;
+    pub(crate) async fn read_one(&self, entry: EntryId) -> Result<VerifiedEntry, LedgerError> {
+        let read = self.read_single(entry).await;
         match &read {
-            Err(error) if self.is_elsewhere(error).await? => self.single(entry).await,
+            Err(error) if self.reload_if_moved(error).await? => self.read_single(entry).await,
             _ => read,
         }
     }
 
-    async fn single(&self, entry: EntryId) -> Result<Opened, LedgerError> {
+    async fn read_single(&self, entry: EntryId) -> Result<VerifiedEntry, LedgerError> {
         let run = self.run(entry, 1, 0).await?;
         run.into_iter().next().ok_or(LedgerError::NoSuchEntry(self.id, entry))
     }
@@ -103,7 +103,7 @@ impl Reader {
     /// Reloads the ledger's metadata after a failed read, and returns whether the ensembles changed, in which
     /// case the read should be retried. Re-replication may have moved the entries, so an entry is reported as
     /// missing or unreadable only after this check.
-    async fn is_elsewhere(&self, failure: &LedgerError) -> Result<bool, LedgerError> {
+    async fn reload_if_moved(&self, failure: &LedgerError) -> Result<bool, LedgerError> {
         let unreadable = matches!(failure, LedgerError::Unreadable { .. });
         if !unreadable && !matches!(failure, LedgerError::NoSuchEntry(..)) {
             return Ok(false);
@@ -122,13 +122,13 @@ impl Reader {
     }
 
     /// Reads one or more consecutive entries from the start of the range.
-    async fn next_run(
+    async fn read_prefix(
         &self,
-        wanted: Wanted,
+        range: ReadRange,
         average: usize,
         singles: u64,
-    ) -> Result<Vec<Opened>, LedgerError> {
-        let Wanted { first, last, bytes } = wanted;
+    ) -> Result<Vec<VerifiedEntry>, LedgerError> {
+        let ReadRange { first, last, bytes } = range;
         let left = last.0.saturating_sub(first.0) + 1;
         // A batch read works only without striping, when every bookie of the ensemble stores every entry.
         if self.quorum.ensemble() == self.quorum.write() {
@@ -137,7 +137,7 @@ impl Reader {
         let fitting = (bytes / average.max(1)) as u64;
         let count = left.min(fitting).min(singles).max(1);
         let mut run = Vec::new();
-        for read in join_all((first.0..first.0 + count).map(|entry| self.single(EntryId(entry)))).await {
+        for read in join_all((first.0..first.0 + count).map(|entry| self.read_single(EntryId(entry)))).await {
             match read {
                 Ok(opened) => run.push(opened),
                 Err(error) if run.is_empty() => return Err(error),
@@ -149,7 +149,7 @@ impl Reader {
 
     /// Reads between 1 and `count` consecutive entries of one segment from a single bookie. Hedges the read
     /// and falls back to other replicas as needed.
-    async fn run(&self, first: EntryId, count: u64, bytes: usize) -> Result<Vec<Opened>, LedgerError> {
+    async fn run(&self, first: EntryId, count: u64, bytes: usize) -> Result<Vec<VerifiedEntry>, LedgerError> {
         let record = self.view.record();
         let count = count.min(entries_in_segment(&record, first));
         let ensemble = record.ensemble_of(first);
@@ -163,7 +163,7 @@ impl Reader {
         loop {
             let step = read.poll(clock.now(), &mut pool.speculation(batch));
             match step {
-                Step::Ask(slot) => asked.push(self.ask(&ensemble[slot], first, count, bytes)),
+                Step::Ask(slot) => asked.push(self.read_from(&ensemble[slot], first, count, bytes)),
                 Step::NoSuchEntry => return Err(LedgerError::NoSuchEntry(self.id, first)),
                 Step::Unreadable => {
                     return Err(LedgerError::Unreadable { ledger: self.id, entry: first, reason });
@@ -197,13 +197,13 @@ impl Reader {
 
     /// Reads up to `count` entries from one bookie, with a batch read if the bookie supports it and
     /// single-entry reads otherwise.
-    async fn ask(
+    async fn read_from(
         &self,
         bookie: &BookieId,
         first: EntryId,
         count: u64,
         bytes: usize,
-    ) -> Result<Vec<Opened>, (Miss, String)> {
+    ) -> Result<Vec<VerifiedEntry>, (Miss, String)> {
         let pool = self.client.pool();
         let clock = &self.client.env().clock;
         let begun = clock.now();
@@ -216,10 +216,10 @@ impl Reader {
             let now = clock.now();
             match &answer {
                 Some((Code::BadRequest | Code::BadVersion, _)) => {
-                    pool.batches(bookie, |s| s.on_refusal(now + BATCH_PAUSE))
+                    pool.batches(bookie, |s| s.on_refusal(now + BATCH_RETRY_DELAY))
                 }
                 Some(_) => pool.batches(bookie, |support| support.on_answer()),
-                None => pool.batches(bookie, |s| s.on_silence(now + BATCH_PAUSE)),
+                None => pool.batches(bookie, |s| s.on_silence(now + BATCH_RETRY_DELAY)),
             }
             if may_batch(now) {
                 let (code, bodies) =
@@ -234,7 +234,7 @@ impl Reader {
         // the add connection is used.
         let connection = if may_batch(clock.now()) { pool.reading(bookie) } else { pool.get(bookie) };
         let fitting = (bytes / self.average_entry_bytes().max(1)) as u64;
-        let count = count.min(fitting).clamp(1, SINGLES_MAX / 4);
+        let count = count.min(fitting).clamp(1, SINGLE_READS_MAX / 4);
         let reads = (first.0..first.0 + count)
             .map(|entry| connection.read(self.id, Some(EntryId(entry)), Flags::NONE, None));
         let (mut bodies, mut end) = (Vec::new(), None);
@@ -262,7 +262,7 @@ impl Reader {
         count: u64,
         code: Code,
         bodies: Vec<Bytes>,
-    ) -> Result<Vec<Opened>, (Miss, String)> {
+    ) -> Result<Vec<VerifiedEntry>, (Miss, String)> {
         match code {
             Code::Ok => {}
             Code::NoEntry | Code::NoLedger => return Err((Miss::Absent, format!("{bookie}: {code:?}"))),

@@ -23,81 +23,81 @@ use std::time::Duration;
 
 /// Timeout for asking a bookie whether it has a ledger id. A bookie that times out is not chosen for the
 /// ledger.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of ledger ids whose eligible bookies are cached. The bookies are queried again for an
 /// evicted id.
-const REMEMBERED_MAX: usize = 16_384;
+const CACHED_IDS_MAX: usize = 16_384;
 /// Number of entries that are compared to decide whether a bookie's data belongs to this ledger. In an
 /// ensemble of up to this size, every bookie stores at least one of them.
-const COMPARED: u64 = 16;
+const COMPARED_ENTRIES: u64 = 16;
 
 /// A bookie's response to the question whether it has a ledger with a given id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Word {
+enum IdStatus {
     /// The bookie has no ledger with this id.
     Free,
     /// The bookie has, or had, a ledger with this id.
-    Taken,
+    InUse,
     /// The bookie cannot determine whether it had the ledger, for example because it has lost data.
-    Unsure,
+    Inconclusive,
     /// The bookie did not respond.
-    Silent,
+    NoResponse,
 }
 
 /// A cache of the bookies that confirmed that a newly allocated ledger id is unused.
 #[derive(Default)]
 pub(crate) struct ReusedIds {
     /// The bookies that may store each new ledger, keyed by ledger id.
-    fit: Mutex<BTreeMap<LedgerId, Arc<[BookieId]>>>,
-    /// Whether the one-time check for a reset id counter has been done; see [`is_behind`].
-    has_looked_ahead: AtomicBool,
+    eligible: Mutex<BTreeMap<LedgerId, Arc<[BookieId]>>>,
+    /// Whether the one-time check for a reset id counter has been done; see [`is_counter_reset`].
+    has_checked_counter: AtomicBool,
 }
 
 impl ReusedIds {
     /// Returns the sorted list of bookies that may store the new ledger, or `None` if the id has not been
     /// checked.
-    pub(crate) fn fit(&self, ledger: LedgerId) -> Option<Arc<[BookieId]>> {
-        self.remembered().get(&ledger).cloned()
+    pub(crate) fn eligible(&self, ledger: LedgerId) -> Option<Arc<[BookieId]>> {
+        self.cache().get(&ledger).cloned()
     }
 
-    fn remember(&self, ledger: LedgerId, fit: Vec<BookieId>) {
-        let mut remembered = self.remembered();
+    fn insert(&self, ledger: LedgerId, eligible: Vec<BookieId>) {
+        let mut cache = self.cache();
         // The list usually equals the previous id's list, so the allocation is shared.
-        let last = remembered.last_key_value().map(|(_, last)| last);
-        let fit = last.filter(|last| ***last == *fit).cloned().unwrap_or_else(|| fit.into());
-        remembered.insert(ledger, fit);
-        if remembered.len() > REMEMBERED_MAX {
-            remembered.pop_first();
+        let last = cache.last_key_value().map(|(_, last)| last);
+        let eligible = last.filter(|last| ***last == *eligible).cloned().unwrap_or_else(|| eligible.into());
+        cache.insert(ledger, eligible);
+        if cache.len() > CACHED_IDS_MAX {
+            cache.pop_first();
         }
     }
 
     /// Removes the cached bookies of a ledger after the ledger has been created.
     pub(crate) fn forget(&self, ledger: LedgerId) {
-        self.remembered().remove(&ledger);
+        self.cache().remove(&ledger);
     }
 
-    fn remembered(&self) -> MutexGuard<'_, BTreeMap<LedgerId, Arc<[BookieId]>>> {
-        self.fit.lock()
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<LedgerId, Arc<[BookieId]>>> {
+        self.eligible.lock()
     }
 }
 
-/// The result of checking a ledger id on all bookies with [`look`].
+/// The result of checking a ledger id on all bookies with [`check_id`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// No responding bookie has the id. `fit` is the number of bookies that may store the ledger, and
-    /// `unsure` the number whose response was inconclusive.
-    Free { fit: usize, unsure: usize },
+pub(crate) enum IdCheck {
+    /// No responding bookie has the id. `eligible` is the number of bookies that may store the ledger, and
+    /// `inconclusive` the number whose response was inconclusive.
+    Free { eligible: usize, inconclusive: usize },
     /// Another ledger has, or had, this id.
-    Taken,
+    InUse,
 }
 
 /// Allocates a ledger id that no responding bookie has. Starts a new id range if the allocated id turns out
 /// to be in use.
 pub(crate) async fn new_id(client: &Client) -> Result<LedgerId, LedgerError> {
     loop {
-        let id = client.ids().take().await?;
-        if is_behind(client, id).await? || look(client, id, false).await == Found::Taken {
-            client.ids().leap_over(id).await?;
+        let id = client.ids().allocate().await?;
+        if is_counter_reset(client, id).await? || check_id(client, id, false).await == IdCheck::InUse {
+            client.ids().start_new_range(id).await?;
         } else {
             return Ok(id);
         }
@@ -105,59 +105,63 @@ pub(crate) async fn new_id(client: &Client) -> Result<LedgerId, LedgerError> {
 }
 
 /// Checks on all bookies whether a ledger id is in use, and caches the bookies that may store the ledger.
-/// Waits for recently failed bookies only if `patient` is set.
-pub(crate) async fn look(client: &Client, id: LedgerId, patient: bool) -> Found {
+/// Waits for recently failed bookies only if `wait_for_failed` is set.
+pub(crate) async fn check_id(client: &Client, id: LedgerId, wait_for_failed: bool) -> IdCheck {
     let bookies = client.directory().now();
     let all = bookies.writable().chain(bookies.read_only()).map(|(bookie, _)| bookie);
     let mut awaited = 0;
     let mut answers = FuturesUnordered::new();
     for bookie in all {
-        let is_awaited = patient || !client.pool().has_failed(bookie);
+        let is_awaited = wait_for_failed || !client.pool().has_failed(bookie);
         awaited += usize::from(is_awaited);
-        answers.push(async move { (bookie, is_awaited, ask(client, bookie, id).await) });
+        answers.push(async move { (bookie, is_awaited, query_id(client, bookie, id).await) });
     }
-    let (mut fit, mut unsure) = (Vec::new(), 0);
+    let (mut eligible, mut inconclusive) = (Vec::new(), 0);
     while awaited > 0
-        && let Some((bookie, is_awaited, word)) = answers.next().await
+        && let Some((bookie, is_awaited, status)) = answers.next().await
     {
         awaited -= usize::from(is_awaited);
-        match word {
-            Word::Taken => return Found::Taken,
-            Word::Unsure if !client.ids().is_certain(id) => unsure += 1,
-            Word::Free | Word::Unsure => fit.push(bookie.clone()),
-            Word::Silent => {}
+        match status {
+            IdStatus::InUse => return IdCheck::InUse,
+            IdStatus::Inconclusive if !client.ids().is_in_new_range(id) => inconclusive += 1,
+            IdStatus::Free | IdStatus::Inconclusive => eligible.push(bookie.clone()),
+            IdStatus::NoResponse => {}
         }
     }
-    fit.sort_unstable();
-    let found = Found::Free { fit: fit.len(), unsure };
-    client.reused_ids().remember(id, fit);
+    eligible.sort_unstable();
+    let found = IdCheck::Free { eligible: eligible.len(), inconclusive };
+    client.reused_ids().insert(id, eligible);
     found
 }
 
 /// Waits up to `registration_wait` until `count` bookies may store the ledger. Returns false if the caller
 /// must allocate another id.
-pub(crate) async fn wait_for_fit(client: &Client, id: LedgerId, count: usize) -> Result<bool, LedgerError> {
+pub(crate) async fn wait_for_eligible(
+    client: &Client,
+    id: LedgerId,
+    count: usize,
+) -> Result<bool, LedgerError> {
     /// Delay before the bookies are queried again.
-    const PAUSE: Duration = Duration::from_millis(100);
-    if client.reused_ids().fit(id).is_none() {
-        client.reused_ids().remember(id, Vec::new());
+    const RETRY_DELAY: Duration = Duration::from_millis(100);
+    if client.reused_ids().eligible(id).is_none() {
+        client.reused_ids().insert(id, Vec::new());
     }
     let enough = async {
-        while client.reused_ids().fit(id).is_none_or(|fit| fit.len() < count) {
+        while client.reused_ids().eligible(id).is_none_or(|eligible| eligible.len() < count) {
             client.directory().wait_for_writable(count).await;
-            match look(client, id, true).await {
-                Found::Taken => {
-                    client.ids().leap_over(id).await?;
+            match check_id(client, id, true).await {
+                IdCheck::InUse => {
+                    client.ids().start_new_range(id).await?;
                     return Ok(false);
                 }
-                Found::Free { fit, .. } if fit >= count => {}
+                IdCheck::Free { eligible, .. } if eligible >= count => {}
                 // Bookies that lost data stay inconclusive until they are repaired. An id from a new range is
                 // known to be unused, so those bookies can store it.
-                Found::Free { fit, unsure } if fit + unsure >= count => {
-                    client.ids().leap_over(id).await?;
+                IdCheck::Free { eligible, inconclusive } if eligible + inconclusive >= count => {
+                    client.ids().start_new_range(id).await?;
                     return Ok(false);
                 }
-                Found::Free { .. } => client.env().clock.sleep(PAUSE).await,
+                IdCheck::Free { .. } => client.env().clock.sleep(RETRY_DELAY).await,
             }
         }
         Ok::<bool, LedgerError>(true)
@@ -168,30 +172,31 @@ pub(crate) async fn wait_for_fit(client: &Client, id: LedgerId, count: usize) ->
 
 /// Returns the candidates that must not replace a failed bookie: those outside the ledger's ensembles that do
 /// not confirm that they have no ledger with this id.
-pub(crate) async fn unfit(
+pub(crate) async fn ineligible(
     client: &Client,
     id: LedgerId,
     record: &LedgerMetadata,
     bookies: Vec<BookieId>,
 ) -> Vec<BookieId> {
-    let asked = bookies.into_iter().filter(|bookie| !is_named(record, bookie));
-    let words = asked.map(|bookie| async move {
-        let word = ask(client, &bookie, id).await;
-        let fit = word == Word::Free || (word == Word::Unsure && client.ids().is_certain(id));
-        (!fit).then_some(bookie)
+    let asked = bookies.into_iter().filter(|bookie| !is_in_any_ensemble(record, bookie));
+    let statuses = asked.map(|bookie| async move {
+        let status = query_id(client, &bookie, id).await;
+        let eligible = status == IdStatus::Free
+            || (status == IdStatus::Inconclusive && client.ids().is_in_new_range(id));
+        (!eligible).then_some(bookie)
     });
-    join_all(words).await.into_iter().flatten().collect()
+    join_all(statuses).await.into_iter().flatten().collect()
 }
 
 /// Returns whether replicas of the ledger may be written to the bookie. They may if the bookie is in one of
 /// the ledger's ensembles, has no entries under this id, or has entries that match the ledger's.
-pub(crate) async fn takes_copies(
+pub(crate) async fn can_receive_replicas(
     client: &Client,
     ledger: LedgerId,
     record: &LedgerMetadata,
     bookie: &BookieId,
 ) -> bool {
-    if is_named(record, bookie) {
+    if is_in_any_ensemble(record, bookie) {
         return true;
     }
     let digest = Digest::new(record.digest, &record.password);
@@ -206,7 +211,7 @@ pub(crate) async fn takes_copies(
         Some((Code::Io, _)) => None,
         _ => return false,
     };
-    let Ok(reader) = Reader::of_record(client.clone(), ledger, record.clone()) else { return false };
+    let Ok(reader) = Reader::from_metadata(client.clone(), ledger, record.clone()) else { return false };
     let last = match (&record.state, newest) {
         // The bookie may hold unacknowledged entries past the end of a closed ledger, and those cannot be
         // compared.
@@ -217,7 +222,7 @@ pub(crate) async fn takes_copies(
         _ => return false,
     };
     let mut compared = 0;
-    for entry in (last.0.saturating_sub(COMPARED - 1)..=last.0).map(EntryId) {
+    for entry in (last.0.saturating_sub(COMPARED_ENTRIES - 1)..=last.0).map(EntryId) {
         let theirs = match read(client, bookie, ledger, Some(entry)).await {
             // The bookie has lost data but is sure that this entry is absent, so its entries may belong to
             // another ledger.
@@ -249,53 +254,54 @@ pub(crate) async fn is_gone(client: &Client, ledger: LedgerId) -> Result<bool, L
     let all: BTreeSet<BookieId> = record.segments.into_values().flatten().chain(known).collect();
     // The read requests entry 0. For a deleted ledger, a bookie answers a read of the newest entry with "id
     // in use", and a read of any specific entry with `NoLedger`.
-    let words = all.iter().map(|bookie| read(client, bookie, ledger, Some(EntryId(0))));
-    Ok(join_all(words).await.iter().all(|answer| matches!(answer, Some((Code::NoLedger, _)))))
+    let statuses = all.iter().map(|bookie| read(client, bookie, ledger, Some(EntryId(0))));
+    Ok(join_all(statuses).await.iter().all(|answer| matches!(answer, Some((Code::NoLedger, _)))))
 }
 
-fn is_named(record: &LedgerMetadata, bookie: &BookieId) -> bool {
+fn is_in_any_ensemble(record: &LedgerMetadata, bookie: &BookieId) -> bool {
     record.segments.values().any(|ensemble| ensemble.contains(bookie))
 }
 
 /// Returns whether the id counter has been reset, which shows as bookies having ids that are not yet
 /// allocated. The check runs once, with the first id; a later reset shows in the allocated ids themselves.
-async fn is_behind(client: &Client, id: LedgerId) -> Result<bool, LedgerError> {
-    if client.reused_ids().has_looked_ahead.load(Ordering::Relaxed) {
+async fn is_counter_reset(client: &Client, id: LedgerId) -> Result<bool, LedgerError> {
+    if client.reused_ids().has_checked_counter.load(Ordering::Relaxed) {
         return Ok(false);
     }
     let bookies = client.directory().now();
-    let looks = bookies.writable().map(|(bookie, _)| async move {
-        let looks = to_come(id).map(|later| async move { (later, ask(client, bookie, later).await) });
-        join_all(looks).await
+    let queries = bookies.writable().map(|(bookie, _)| async move {
+        let queries =
+            sample_later_ids(id).map(|later| async move { (later, query_id(client, bookie, later).await) });
+        join_all(queries).await
     });
-    let words: Vec<(LedgerId, Word)> = join_all(looks).await.into_iter().flatten().collect();
-    if words.iter().any(|(_, word)| *word != Word::Silent) {
-        client.reused_ids().has_looked_ahead.store(true, Ordering::Relaxed);
+    let statuses: Vec<(LedgerId, IdStatus)> = join_all(queries).await.into_iter().flatten().collect();
+    if statuses.iter().any(|(_, status)| *status != IdStatus::NoResponse) {
+        client.reused_ids().has_checked_counter.store(true, Ordering::Relaxed);
     }
-    match words.iter().filter(|(_, word)| *word == Word::Taken).map(|(later, _)| *later).max() {
+    match statuses.iter().filter(|(_, status)| *status == IdStatus::InUse).map(|(later, _)| *later).max() {
         // Another client may have just allocated that id legitimately. In that case the next id from the
         // counter is higher.
-        Some(known) => Ok(client.ids().take().await? <= known),
+        Some(known) => Ok(client.ids().allocate().await? <= known),
         None => Ok(false),
     }
 }
 
 /// Returns a sample of the ids after `id`, at growing distances. If ledgers were created after the backup,
 /// the sample hits some of them even if the earliest were deleted.
-fn to_come(id: LedgerId) -> impl Iterator<Item = LedgerId> {
+fn sample_later_ids(id: LedgerId) -> impl Iterator<Item = LedgerId> {
     let end = (id.0 >> 32 << 32) + i32::MAX as u64;
     let distances = std::iter::successors(Some(1_u64), |distance| Some(distance + 1 + distance / 32));
     distances.map(move |distance| LedgerId(id.0 + distance)).take_while(move |later| later.0 < end)
 }
 
-async fn ask(client: &Client, bookie: &BookieId, ledger: LedgerId) -> Word {
+async fn query_id(client: &Client, bookie: &BookieId, ledger: LedgerId) -> IdStatus {
     match read(client, bookie, ledger, None).await {
-        Some((Code::NoLedger, _)) => Word::Free,
-        Some((Code::Ok | Code::NoEntry, _)) => Word::Taken,
-        Some(_) => Word::Unsure,
+        Some((Code::NoLedger, _)) => IdStatus::Free,
+        Some((Code::Ok | Code::NoEntry, _)) => IdStatus::InUse,
+        Some(_) => IdStatus::Inconclusive,
         None => {
             client.pool().note_failure(bookie);
-            Word::Silent
+            IdStatus::NoResponse
         }
     }
 }
@@ -305,9 +311,9 @@ async fn read(
     bookie: &BookieId,
     ledger: LedgerId,
     entry: Option<EntryId>,
-) -> crate::connection::ReadAnswer {
+) -> crate::connection::ReadResponse {
     tokio::select! {
         answer = client.pool().get(bookie).read(ledger, entry, Flags::NONE, None) => answer,
-        () = client.env().clock.sleep(ANSWER_MAX) => None,
+        () = client.env().clock.sleep(QUERY_TIMEOUT) => None,
     }
 }

@@ -22,7 +22,7 @@ const HEADS_BYTES_MIN: usize = 512;
 const HEADS_BYTES_MAX: usize = 32 * 1024;
 
 /// The connections to a ledger's current ensemble, and the channel on which the outcomes of adds arrive.
-pub(crate) struct Sending {
+pub(crate) struct EnsembleSender {
     ledger: LedgerId,
     flags: Flags,
     digest: Digest,
@@ -54,7 +54,7 @@ struct Slot {
     unanswered: usize,
 }
 
-impl Sending {
+impl EnsembleSender {
     /// Creates a sender for the ensemble of the last segment in `record`.
     pub(crate) fn new(pool: Pool, ledger: LedgerId, record: &LedgerMetadata, flags: Flags) -> Self {
         let (done_sender, done) = mpsc::unbounded_channel();
@@ -145,7 +145,7 @@ impl Sending {
 
     /// Passes the buffered add outcomes to the writer state machine. Outcomes from bookies that have since
     /// been replaced are discarded.
-    pub(crate) fn tell(&mut self, machine: &mut WriterMachine) {
+    pub(crate) fn apply_outcomes(&mut self, machine: &mut WriterMachine) {
         for done in self.received.drain(..) {
             let slot = &mut self.slots[done.slot];
             if slot.generation != done.generation {
@@ -191,7 +191,7 @@ impl Sending {
     }
 }
 
-impl Drop for Sending {
+impl Drop for EnsembleSender {
     /// Keeps this writer's bytes counted as in flight until its outstanding adds complete. Otherwise the
     /// bookies would appear to lag as soon as the writer is dropped.
     fn drop(&mut self) {

@@ -1,14 +1,14 @@
 //! Writes a ledger by connecting [`WriterMachine`] to the bookies and the metadata store.
 
 use crate::client::Client;
-use crate::ensemble_change::{self, AwaitsMetadata, Change};
+use crate::ensemble_change::{self, AwaitsMetadata, ChangeOutcome};
 use crate::error::{AppendError, LedgerError};
-use crate::metadata::{self, Versioned};
+use crate::metadata::{self, VersionedMetadata};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::record;
 use crate::protocol::writer::{Action, WriterFailure, WriterMachine};
 use crate::reader::Reader;
-use crate::sending::Sending;
+use crate::sending::EnsembleSender;
 use crate::view::View;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -50,11 +50,11 @@ pub struct Writer {
     client: Client,
     id: LedgerId,
     machine: WriterMachine,
-    current: Versioned,
+    current: VersionedMetadata,
     /// The metadata and last add confirmed that this writer publishes to the ledger's readers.
     view: Arc<View>,
-    sending: Sending,
-    change: Option<BoxFuture<'static, Change>>,
+    sending: EnsembleSender,
+    change: Option<BoxFuture<'static, ChangeOutcome>>,
     awaits_metadata: AwaitsMetadata,
     /// A future that resolves when a postponed ensemble change should be retried.
     postponed: Option<BoxFuture<'static, ()>>,
@@ -64,9 +64,9 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(client: Client, id: LedgerId, quorum: Quorum, current: Versioned) -> Self {
+    pub(crate) fn new(client: Client, id: LedgerId, quorum: Quorum, current: VersionedMetadata) -> Self {
         Self {
-            sending: Sending::new(client.pool().clone(), id, &current.metadata, Flags::NONE),
+            sending: EnsembleSender::new(client.pool().clone(), id, &current.metadata, Flags::NONE),
             view: Arc::new(View::new(current.metadata.clone(), None, 0)),
             machine: WriterMachine::new(quorum),
             directory: client.directory().clone(),
@@ -108,7 +108,7 @@ impl Writer {
         match self.machine.append_parts(prefix, payload.clone()) {
             Ok(id) => {
                 self.sending.count(&self.machine);
-                self.act();
+                self.run_actions();
                 Ok(id)
             }
             Err(failure) => Err(AppendError { error: self.error_of(failure), payload }),
@@ -131,12 +131,12 @@ impl Writer {
             tokio::select! {
                 biased;
                 change = finished(&mut self.change) => self.on_change(change),
-                () = self.sending.outcomes() => self.sending.tell(&mut self.machine),
+                () = self.sending.outcomes() => self.sending.apply_outcomes(&mut self.machine),
                 () = self.directory.changed() => self.machine.on_bookies_changed(),
                 () = finished(&mut self.postponed) => self.machine.on_bookies_changed(),
-                () = looked(&mut self.slow) => self.replace_slow(),
+                () = slow_bookies_changed(&mut self.slow) => self.replace_slow(),
             }
-            self.act();
+            self.run_actions();
         }
     }
 
@@ -184,7 +184,7 @@ impl Writer {
             // The ensemble change must finish first: it has the newer metadata version, and its new bookies
             // must receive the entries that were acknowledged in the meantime.
             self.on_change(change.await);
-            self.act();
+            self.run_actions();
         }
         let closed = self.end();
         let state = LedgerState::Closed { last_entry: closed.last_entry, length: closed.length };
@@ -221,21 +221,21 @@ impl Writer {
         ClosedLedger { last_entry, length: self.machine.confirmed_length() }
     }
 
-    fn on_change(&mut self, change: Change) {
+    fn on_change(&mut self, change: ChangeOutcome) {
         match change {
-            Change::Made { current, slots } => {
+            ChangeOutcome::Stored { current, slots } => {
                 self.sending.replace(slots, current.metadata.last_segment().1);
                 self.view.set_record(current.metadata.clone());
                 self.current = current;
                 self.machine.on_ensemble_changed(slots);
             }
-            Change::NoReplacement => self.machine.on_no_replacement(),
-            Change::Postponed => {
+            ChangeOutcome::NoReplacement => self.machine.on_no_replacement(),
+            ChangeOutcome::Postponed => {
                 self.machine.on_no_replacement();
-                let again = ensemble_change::answers_again(self.client.clone(), self.id);
-                self.postponed = Some(Box::pin(again));
+                let retry = ensemble_change::wait_for_metadata_store(self.client.clone(), self.id);
+                self.postponed = Some(Box::pin(retry));
             }
-            Change::TakenOver => self.machine.on_taken_over(),
+            ChangeOutcome::TakenOver => self.machine.on_taken_over(),
         }
     }
 
@@ -254,7 +254,7 @@ impl Writer {
         }
     }
 
-    fn act(&mut self) {
+    fn run_actions(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             match action {
                 Action::Send { slot, entry } => self.sending.send(slot, entry),
@@ -295,7 +295,7 @@ async fn finished<T>(running: &mut Option<BoxFuture<'static, T>>) -> T {
 }
 
 /// Waits until the set of slow bookies may have changed. Cancel-safe.
-async fn looked(slow: &mut watch::Receiver<u64>) {
+async fn slow_bookies_changed(slow: &mut watch::Receiver<u64>) {
     if slow.changed().await.is_err() {
         std::future::pending::<()>().await;
     }

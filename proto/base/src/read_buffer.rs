@@ -57,13 +57,13 @@ pub fn take_frame(buf: &mut BytesMut, max: usize) -> Result<Option<Bytes>, Frame
     match split_frame(buf, max)? {
         Next::Frame(frame) => Ok(Some(frame)),
         Next::Missing(bytes) => {
-            make_room(buf, bytes);
+            reserve_capacity(buf, bytes);
             Ok(None)
         }
     }
 }
 
-fn make_room(buf: &mut BytesMut, missing: usize) {
+fn reserve_capacity(buf: &mut BytesMut, missing: usize) {
     let spare = buf.capacity() - buf.len();
     if spare < missing.max(MIN_SPARE_BYTES) {
         buf.reserve(missing.max(READ_CHUNK_BYTES));

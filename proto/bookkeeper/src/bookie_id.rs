@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_break_a_key_or_a_directory_is_refused() {
+    fn ids_that_would_break_a_key_or_a_path_are_rejected() {
         for text in ["", "readonly", "a/b", "a b", "ä", "a\tb", &"x".repeat(256)] {
             assert!(BookieId::new(text).is_err(), "{text:?}");
         }

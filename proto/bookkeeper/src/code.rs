@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_but_limbo_survives_version_2() {
+    fn every_code_but_unknown_ledger_state_round_trips_in_version_2() {
         for code in ALL {
             let expected = if code == Code::UnknownLedgerState { Code::Io } else { code };
             assert_eq!(Code::from_v2(code.to_v2()), expected);

@@ -275,14 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_appending_is_that_of_every_record() {
+    fn log_append_time_applies_to_every_record() {
         let times: Vec<_> =
             records_of(&with_append_time(&written(), 9)).iter().map(|record| record.timestamp).collect();
         assert_eq!(times, [9, 9]);
     }
 
     #[test]
-    fn what_would_stop_consumers_is_refused() {
+    fn batches_that_would_break_consumers_are_rejected() {
         let changed = |at: usize, byte: u8| {
             let mut batch = BytesMut::from(written());
             batch[at] = byte;
@@ -305,7 +305,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_verified_can_be_read(at in ATTRIBUTES_AT..89, byte: u8) {
+        fn every_verified_batch_can_be_read(at in ATTRIBUTES_AT..89, byte: u8) {
             let mut batch = BytesMut::from(written());
             batch[at] = byte;
             let batch = sealed(batch);

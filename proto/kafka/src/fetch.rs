@@ -35,7 +35,7 @@ pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Byt
     let version = header.version;
     let mut writer =
         Writer { head: BytesMut::new(), batches: Vec::new(), is_flexible: version >= FIRST_FLEXIBLE };
-    header.begin_answer(&mut writer.head);
+    header.begin_response(&mut writer.head);
     // The throttle time is always 0.
     writer.head.put_i32(0);
     if version >= 7 {

@@ -80,7 +80,7 @@ impl Header {
         write: impl FnOnce(&mut BytesMut, i16) -> Result<(), ProtocolError>,
     ) -> Result<(), ProtocolError> {
         let start = out.len();
-        self.begin_answer(out);
+        self.begin_response(out);
         write(out, self.version)?;
         let length = out.len() - start - LENGTH_BYTES;
         set_length(&mut out[start..], length);
@@ -88,7 +88,7 @@ impl Header {
     }
 
     /// Appends a placeholder for the length prefix, followed by the response header.
-    pub(super) fn begin_answer(&self, out: &mut BytesMut) {
+    pub(super) fn begin_response(&self, out: &mut BytesMut) {
         out.put_u32(0);
         out.put_i32(self.correlation_id);
         if response_header_version(self.api as i16, self.version) >= 1 {

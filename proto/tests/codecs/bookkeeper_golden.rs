@@ -62,7 +62,7 @@ fn every_digest_is_these_bytes_and_opens() {
 }
 
 #[test]
-fn the_entry_of_another_is_not_opened() {
+fn an_entry_with_unexpected_ids_is_rejected() {
     let digest = Digest::new(DigestType::Crc32c, b"");
     assert_eq!(digest.open(body(), LedgerId(2), Some(ENTRY)), Err(DigestMismatch::OtherEntry));
     assert_eq!(digest.open(body(), LEDGER, Some(EntryId(1))), Err(DigestMismatch::OtherEntry));
@@ -178,7 +178,7 @@ fn responses_are_these_bytes() {
 }
 
 #[test]
-fn what_is_not_version_2_is_told_apart() {
+fn packets_that_are_not_version_2_are_detected() {
     let packet = |bytes: &str| Bytes::from(hex(bytes));
     assert_eq!(decode_request(packet("02040000")), Err(PacketError::UnknownOpcode(4)));
     assert_eq!(decode_request(packet("03010000")), Err(PacketError::Version(3)));
@@ -269,7 +269,7 @@ fn metadata_that_breaks_a_rule_is_refused() {
 }
 
 #[test]
-fn text_metadata_of_old_is_named_as_such() {
+fn old_text_metadata_is_reported_as_an_unsupported_version() {
     let record = b"BookieMetadataFormatVersion\t2\nquorumSize: 2\n";
     assert_eq!(LedgerMetadata::decode(record), Err(LedgerMetadataError::UnsupportedVersion("2".into())));
 }

@@ -10,7 +10,7 @@ use crate::strategies::{bytes, command};
 
 /// Maximum number of bytes that a decoder may allocate beyond the announced frame, which is enough for one
 /// read.
-const READ_ROOM_BYTES: usize = 64 * 1024;
+const READ_SLACK_BYTES: usize = 64 * 1024;
 
 fn frame() -> impl Strategy<Value = Frame> {
     (command(), bytes(300)).prop_map(|(command, payload)| Frame {
@@ -64,7 +64,7 @@ proptest! {
         let mut buf = BytesMut::from(&noise[..]);
         let mut decoder = Decoder::new(1 << 16);
         while let Ok(Some(_)) = decoder.decode(&mut buf) {}
-        prop_assert!(buf.capacity() <= (1 << 16) + READ_ROOM_BYTES);
+        prop_assert!(buf.capacity() <= (1 << 16) + READ_SLACK_BYTES);
     }
 
     /// Random bytes rarely pass the length checks, so this test uses valid lengths and randomizes only the
@@ -135,8 +135,8 @@ fn a_frame_over_the_limit_is_refused_before_anything_is_allocated() {
 }
 
 #[test]
-fn room_is_made_for_the_announced_frame() {
+fn capacity_is_reserved_for_the_announced_frame() {
     let mut buf = BytesMut::from(&100_000u32.to_be_bytes()[..]);
     assert_eq!(Decoder::new(100_000).decode(&mut buf), Ok(None));
-    assert!(buf.capacity() >= 100_004 && buf.capacity() <= 100_004 + READ_ROOM_BYTES);
+    assert!(buf.capacity() >= 100_004 && buf.capacity() <= 100_004 + READ_SLACK_BYTES);
 }

@@ -217,7 +217,7 @@ fn an_entry_without_a_checksum_passes() {
 }
 
 #[test]
-fn broker_metadata_comes_off_in_front() {
+fn leading_broker_metadata_is_stripped() {
     let metadata = BrokerEntryMetadata { broker_timestamp: Some(7), index: Some(300) };
     let stored = Bytes::from([hex("0e02 00000005 0807 10ac02"), hex(MESSAGE)].concat());
     let parts = entry::split(&stored).unwrap();
@@ -250,7 +250,7 @@ fn a_batch_shorter_than_announced_ends_in_one_error() {
 }
 
 #[test]
-fn a_command_of_a_later_protocol_is_named() {
+fn an_unknown_command_is_reported_with_its_type() {
     let mut buf = BytesMut::from(&hex("00000006 00000002 084f")[..]);
     assert_eq!(Decoder::new(MAX_FRAME_SIZE).decode(&mut buf), Err(FrameError::UnknownCommand(79)));
 }

@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn records_of_cursors_survive(ids in any::<(i64, i64)>(), words in vec(any::<i64>(), 0..4)) {
+    fn cursor_records_round_trip(ids in any::<(i64, i64)>(), words in vec(any::<i64>(), 0..4)) {
         use magnetar_proto::pulsar::managed_ledger::{BatchedEntryDeletionIndexInfo, NestedPositionInfo, PositionInfo};
         let position = NestedPositionInfo { ledger_id: ids.0, entry_id: ids.1 };
         let record = PositionInfo {
@@ -125,7 +125,7 @@ proptest! {
 }
 
 #[test]
-fn a_key_sent_as_base64_is_decoded_unless_it_is_none() {
+fn a_key_flagged_as_base64_is_decoded_unless_it_is_invalid() {
     // The third key has non-zero trailing bits.
     for (sent, expected) in [("aGVsbG8=", &b"hello"[..]), ("no base64!", b"no base64!"), ("Zh==", b"f")] {
         let metadata = MessageMetadata {

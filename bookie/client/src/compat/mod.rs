@@ -11,6 +11,15 @@ pub mod pace;
 #[deprecated(note = "the ledger client does not read ahead; `Reader::read` reads a range of entries")]
 pub mod read_ahead;
 
+/// The released name of [`OwnershipError`](crate::protocol::record::OwnershipError).
+pub use crate::protocol::record::OwnershipError as NotOurs;
+/// The released name of [`AuditResult`](crate::replication::audit::AuditResult).
+pub use crate::replication::audit::AuditResult as Found;
+/// The released name of [`BookieStatus`](crate::replication::plan::BookieStatus).
+pub use crate::replication::plan::BookieStatus as Standing;
+/// The released name of [`LedgersAtRisk`](crate::replication::readmission::LedgersAtRisk).
+pub use crate::replication::readmission::LedgersAtRisk as AtStake;
+
 /// The former name of [`protocol::recovery`](crate::protocol::recovery).
 #[deprecated(note = "use `protocol::recovery`")]
 pub mod recoverer {

@@ -2,8 +2,8 @@
 //! and enforce timeouts.
 
 use super::Shared;
-use super::outstanding::{Admission, Answered, Outstanding, Waiting};
-use super::request::{Key, Outgoing};
+use super::outstanding::{Admission, MatchedRequest, OutstandingRequests, PendingReply};
+use super::request::{OutgoingRequest, RequestKey};
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
 use magnetar_common::Environment;
@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 
 /// Timeout for a bookie's response. A request fails after this time, and the whole connection fails if no
 /// response at all arrives within it.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for timed-out requests.
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum response frame size: the largest Pulsar message plus the headers of both protocols.
 const FRAME_BYTES_MAX: usize = frame::MAX_FRAME_SIZE + 64 * 1024;
 /// Buffer capacity that is reserved for each read from the socket.
@@ -28,17 +28,17 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// The state shared by a connection's write, read and timeout futures. Its locks are never contended, because
 /// one task runs all three.
-pub(super) struct Live<'a> {
+pub(super) struct ActiveConnection<'a> {
     shared: &'a Shared,
     env: &'a Environment,
-    outstanding: Mutex<Outstanding>,
+    outstanding: Mutex<OutstandingRequests>,
     /// The time of the last response, or of the first request after an idle period. The connection timeout
     /// counts from here.
     progress: Mutex<Duration>,
     sent: Notify,
 }
 
-impl<'a> Live<'a> {
+impl<'a> ActiveConnection<'a> {
     pub(super) fn new(shared: &'a Shared, env: &'a Environment) -> Self {
         Self {
             shared,
@@ -51,18 +51,18 @@ impl<'a> Live<'a> {
 
     /// Sends `batch` and all later requests until the connection ends. On return, every sent request has an
     /// outcome, and any request left in `batch` was not sent.
-    pub(super) async fn serve(&self, stream: Stream, batch: &mut Vec<Outgoing>) -> io::Result<()> {
+    pub(super) async fn serve(&self, stream: Stream, batch: &mut Vec<OutgoingRequest>) -> io::Result<()> {
         let end = tokio::select! {
             end = self.write(stream.writer, batch) => end,
             end = self.read(stream.reader) => end,
-            () = self.watch() => Err(io::Error::new(io::ErrorKind::TimedOut, "the bookie did not respond for 10 s")),
+            () = self.enforce_timeouts() => Err(io::Error::new(io::ErrorKind::TimedOut, "the bookie did not respond for 10 s")),
         };
         let freed = self.outstanding().fail_all();
         self.shared.release(freed);
         end
     }
 
-    fn outstanding(&self) -> MutexGuard<'_, Outstanding> {
+    fn outstanding(&self) -> MutexGuard<'_, OutstandingRequests> {
         self.outstanding.lock()
     }
 
@@ -70,7 +70,7 @@ impl<'a> Live<'a> {
         self.progress.lock()
     }
 
-    async fn write(&self, mut writer: WriteHalf, batch: &mut Vec<Outgoing>) -> io::Result<()> {
+    async fn write(&self, mut writer: WriteHalf, batch: &mut Vec<OutgoingRequest>) -> io::Result<()> {
         let mut slices: Vec<Bytes> = Vec::new();
         loop {
             let now = self.env.clock.now();
@@ -121,27 +121,29 @@ impl<'a> Live<'a> {
 
     fn complete(&self, response: Response, now: Duration) -> io::Result<()> {
         let key = match &response {
-            Response::Add { ledger_id, entry_id, .. } => Key::Add(*ledger_id, *entry_id),
-            Response::Read { ledger_id, entry_id, .. } => Key::Read(*ledger_id, *entry_id),
-            Response::BatchRead { request_id, .. } => Key::BatchRead(*request_id),
+            Response::Add { ledger_id, entry_id, .. } => RequestKey::Add(*ledger_id, *entry_id),
+            Response::Read { ledger_id, entry_id, .. } => RequestKey::Read(*ledger_id, *entry_id),
+            Response::BatchRead { request_id, .. } => RequestKey::BatchRead(*request_id),
             Response::Auth(_) => {
                 return Err(invalid("the bookie sent an unexpected authentication response"));
             }
         };
-        let Some(Answered { waiting, sent, next }) = self.outstanding().answered(key) else { return Ok(()) };
+        let Some(MatchedRequest { waiting, sent, next }) = self.outstanding().take_matching(key) else {
+            return Ok(());
+        };
         if let Some(next) = next {
             self.shared.push(next);
         }
         match (waiting, response) {
-            (Waiting::Add(reply, bytes), Response::Add { code, .. }) => {
+            (PendingReply::Add(reply, bytes), Response::Add { code, .. }) => {
                 self.shared.adds.on_answer(sent, now);
                 self.shared.release(bytes);
                 reply.answer(add_outcome(code));
             }
-            (Waiting::Read(reply), Response::Read { code, body, .. }) => {
+            (PendingReply::Read(reply), Response::Read { code, body, .. }) => {
                 let _ = reply.send(Some((code, body)));
             }
-            (Waiting::BatchRead(reply), Response::BatchRead { code, bodies, .. }) => {
+            (PendingReply::BatchRead(reply), Response::BatchRead { code, bodies, .. }) => {
                 let _ = reply.send(Some((code, bodies)));
             }
             // The request already timed out. No other combination is possible, because the key includes the
@@ -153,13 +155,13 @@ impl<'a> Live<'a> {
 
     /// Fails the requests that time out, and returns when the bookie has sent no response at all for the
     /// timeout. Runs its timer only while requests are outstanding.
-    async fn watch(&self) {
+    async fn enforce_timeouts(&self) {
         loop {
             if self.outstanding().is_empty() {
                 self.sent.notified().await;
             }
-            self.env.clock.sleep(WATCH_INTERVAL).await;
-            let Some(before) = self.env.clock.now().checked_sub(ANSWER_MAX) else { continue };
+            self.env.clock.sleep(TIMEOUT_CHECK_INTERVAL).await;
+            let Some(before) = self.env.clock.now().checked_sub(RESPONSE_TIMEOUT) else { continue };
             if *self.progress() <= before && !self.outstanding().is_empty() {
                 return;
             }

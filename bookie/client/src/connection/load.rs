@@ -44,14 +44,14 @@ pub(crate) struct AddTimes {
 
 /// The counters for one connection's adds: the outstanding bytes, whether queued or sent, and the latency.
 #[derive(Debug, Default)]
-pub(super) struct Adds {
+pub(super) struct AddCounters {
     bytes: AtomicUsize,
     answered: AtomicU64,
     took_us: AtomicU64,
     progress_us: AtomicU64,
 }
 
-impl Adds {
+impl AddCounters {
     /// Counts an add as outstanding, and returns false if the bookie lags too far behind. The caller must
     /// call `release` in both cases.
     pub(super) fn take(&self, bytes: usize, load: &Load, now: impl FnOnce() -> Duration) -> bool {
@@ -101,8 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bookie_may_lag_by_so_much_behind_what_is_acknowledged_and_no_more() {
-        let (load, adds) = (Load::new(100), Adds::default());
+    fn a_bookie_may_lag_behind_the_ack_quorum_only_up_to_the_limit() {
+        let (load, adds) = (Load::new(100), AddCounters::default());
         let take = |bytes| adds.take(bytes, &load, || Duration::ZERO);
         // While nothing is acknowledged, no bookie is lagging, however many bytes are in flight.
         load.change(0, 1_000);
@@ -117,8 +117,8 @@ mod tests {
     }
 
     #[test]
-    fn adds_wait_since_the_last_answer_or_the_first_of_them() {
-        let (load, adds, ms) = (Load::new(100), Adds::default(), Duration::from_millis(1));
+    fn waiting_time_counts_from_the_last_response_or_the_first_add() {
+        let (load, adds, ms) = (Load::new(100), AddCounters::default(), Duration::from_millis(1));
         assert_eq!(adds.times().waiting_since, None);
         adds.take(1, &load, || ms);
         adds.take(1, &load, || ms * 2);

@@ -13,7 +13,7 @@ mod start_tls;
 mod task;
 
 pub(crate) use load::{AddTimes, Load};
-pub(crate) use request::{Add, AddDone, AddReply, BatchAnswer, ENTRY_OVERHEAD, ReadAnswer};
+pub(crate) use request::{Add, AddDone, AddReply, BatchReadResponse, ENTRY_OVERHEAD, ReadResponse};
 
 use magnetar_common::Environment;
 use magnetar_common::bookies::BookieDirectory;
@@ -23,7 +23,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::v2::{Flags, MasterKey};
 use parking_lot::{Mutex, MutexGuard};
-use request::{BatchRead, Outgoing, Read};
+use request::{BatchRead, OutgoingRequest, Read};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -42,7 +42,7 @@ pub(crate) struct Context {
 }
 
 /// Timeout for connecting to a bookie, including the TLS handshake.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Context {
     /// Connects to the bookie at `host:port`, and upgrades the connection to TLS if TLS is configured.
@@ -56,7 +56,7 @@ impl Context {
         };
         tokio::select! {
             stream = connected => stream,
-            () = self.env.clock.sleep(CONNECT_MAX) => Err(io::ErrorKind::TimedOut.into()),
+            () = self.env.clock.sleep(CONNECT_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 }
@@ -66,27 +66,27 @@ impl Context {
 #[derive(Clone)]
 pub(crate) struct Connection {
     shared: Arc<Shared>,
-    _alive: Arc<Alive>,
+    _close_guard: Arc<CloseGuard>,
 }
 
 struct Shared {
     queue: Mutex<Queue>,
     work: Notify,
     context: Context,
-    adds: load::Adds,
+    adds: load::AddCounters,
     next_batch: AtomicI64,
 }
 
 #[derive(Default)]
 struct Queue {
-    waiting: Vec<Outgoing>,
+    waiting: Vec<OutgoingRequest>,
     closed: bool,
 }
 
 /// A guard that stops the connection's task when the last `Connection` handle is dropped.
-struct Alive(Arc<Shared>);
+struct CloseGuard(Arc<Shared>);
 
-impl Drop for Alive {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.queue().closed = true;
         self.0.work.notify_one();
@@ -98,7 +98,7 @@ impl Shared {
         self.queue.lock()
     }
 
-    fn push(&self, request: Outgoing) {
+    fn push(&self, request: OutgoingRequest) {
         let mut queue = self.queue();
         queue.waiting.push(request);
         let first = queue.waiting.len() == 1;
@@ -111,7 +111,7 @@ impl Shared {
 
     /// Waits for queued requests and moves all of them into `batch`, which must be empty. Returns false when
     /// the queue is empty and all handles are dropped. Cancel-safe.
-    async fn take(&self, batch: &mut Vec<Outgoing>) -> bool {
+    async fn take(&self, batch: &mut Vec<OutgoingRequest>) -> bool {
         loop {
             {
                 let mut queue = self.queue();
@@ -133,7 +133,7 @@ impl Shared {
     }
 
     /// Fails a request that was never sent.
-    fn fail(&self, request: Outgoing) {
+    fn fail(&self, request: OutgoingRequest) {
         self.release(request.bytes());
     }
 }
@@ -146,17 +146,17 @@ impl Connection {
             queue: Mutex::default(),
             work: Notify::new(),
             context,
-            adds: load::Adds::default(),
+            adds: load::AddCounters::default(),
             next_batch: AtomicI64::new(0),
         });
         tokio::spawn(task::run(bookie, shared.clone()));
-        Self { _alive: Arc::new(Alive(shared.clone())), shared }
+        Self { _close_guard: Arc::new(CloseGuard(shared.clone())), shared }
     }
 
     /// Queues an add without blocking. The add always receives an outcome, and fails immediately if this
     /// bookie lags too far behind the others; see [`Load`].
     pub(crate) fn add(&self, add: Add) {
-        let request = Outgoing::Add(add);
+        let request = OutgoingRequest::Add(add);
         let now = || self.shared.context.env.clock.now();
         if !self.shared.adds.take(request.bytes(), &self.shared.context.load, now) {
             return self.shared.fail(request);
@@ -172,9 +172,9 @@ impl Connection {
         entry: Option<EntryId>,
         flags: Flags,
         key: Option<MasterKey>,
-    ) -> impl Future<Output = ReadAnswer> + use<> {
+    ) -> impl Future<Output = ReadResponse> + use<> {
         let (reply, answer) = oneshot::channel();
-        self.shared.push(Outgoing::Read(Read { ledger, entry, flags, key, reply }));
+        self.shared.push(OutgoingRequest::Read(Read { ledger, entry, flags, key, reply }));
         async move { answer.await.ok().flatten() }
     }
 
@@ -187,10 +187,10 @@ impl Connection {
         first: EntryId,
         count: i32,
         bytes: i64,
-    ) -> impl Future<Output = BatchAnswer> + use<> {
+    ) -> impl Future<Output = BatchReadResponse> + use<> {
         let (reply, answer) = oneshot::channel();
         let id = self.shared.next_batch.fetch_add(1, Ordering::Relaxed);
-        self.shared.push(Outgoing::BatchRead(BatchRead { ledger, first, count, bytes, id, reply }));
+        self.shared.push(OutgoingRequest::BatchRead(BatchRead { ledger, first, count, bytes, id, reply }));
         async move { answer.await.ok().flatten() }
     }
 

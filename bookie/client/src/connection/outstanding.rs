@@ -5,7 +5,7 @@
 //! read, or a fenced writer's add with a recovery's add. Only one request per key is therefore in flight, and
 //! the others are queued behind it.
 
-use super::request::{AddReply, BatchAnswer, Key, Outgoing, ReadAnswer};
+use super::request::{AddReply, BatchReadResponse, OutgoingRequest, ReadResponse, RequestKey};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use std::collections::VecDeque;
@@ -13,42 +13,42 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The reply channel of an in-flight request. Dropping it reports a failure to the caller.
-pub(super) enum Waiting {
+pub(super) enum PendingReply {
     /// The reply channel of an add, and the bytes that the add counts toward the connection's outstanding
     /// total.
     Add(AddReply, usize),
     /// The reply channel of a single-entry read.
-    Read(oneshot::Sender<ReadAnswer>),
+    Read(oneshot::Sender<ReadResponse>),
     /// The reply channel of a batch read.
-    BatchRead(oneshot::Sender<BatchAnswer>),
+    BatchRead(oneshot::Sender<BatchReadResponse>),
     /// The request timed out. Its key stays reserved, so that a late response is not matched to a newer
     /// request.
     Abandoned,
 }
 
-struct Sent {
-    waiting: Waiting,
+struct SentRequest {
+    waiting: PendingReply,
     at: Duration,
 }
 
 /// The request that a response was matched to.
-pub(super) struct Answered {
+pub(super) struct MatchedRequest {
     /// The reply channel of the request.
-    pub(super) waiting: Waiting,
+    pub(super) waiting: PendingReply,
     /// The time at which the request was sent.
     pub(super) sent: Duration,
     /// The next queued request with the same key, which may now be sent.
-    pub(super) next: Option<Outgoing>,
+    pub(super) next: Option<OutgoingRequest>,
 }
 
 /// The in-flight requests of one connection, and the requests that are queued behind one with the same key.
 #[derive(Default)]
-pub(super) struct Outstanding {
-    sent: HashMap<Key, Sent>,
+pub(super) struct OutstandingRequests {
+    sent: HashMap<RequestKey, SentRequest>,
     /// The requests that wait for an in-flight request with the same key, with their arrival times. No queue
     /// is empty. There can be tens of thousands of requests when many ledgers are created right after
     /// startup.
-    held: HashMap<Key, VecDeque<(Outgoing, Duration)>>,
+    held: HashMap<RequestKey, VecDeque<(OutgoingRequest, Duration)>>,
 }
 
 /// The decision whether a request is sent now or queued.
@@ -60,14 +60,14 @@ pub(super) enum Admission {
     Held,
 }
 
-impl Outstanding {
+impl OutstandingRequests {
     /// Registers a request, and calls `encode` with it if it can be sent now. Otherwise queues it behind the
     /// in-flight request with the same key.
     pub(super) fn admit(
         &mut self,
-        request: Outgoing,
+        request: OutgoingRequest,
         now: Duration,
-        encode: impl FnOnce(&Outgoing),
+        encode: impl FnOnce(&OutgoingRequest),
     ) -> Admission {
         match self.sent.entry(request.key()) {
             Entry::Occupied(_) => {
@@ -78,25 +78,25 @@ impl Outstanding {
                 encode(&request);
                 let bytes = request.bytes();
                 let waiting = match request {
-                    Outgoing::Add(add) => Waiting::Add(add.reply, bytes),
-                    Outgoing::Read(read) => Waiting::Read(read.reply),
-                    Outgoing::BatchRead(read) => Waiting::BatchRead(read.reply),
+                    OutgoingRequest::Add(add) => PendingReply::Add(add.reply, bytes),
+                    OutgoingRequest::Read(read) => PendingReply::Read(read.reply),
+                    OutgoingRequest::BatchRead(read) => PendingReply::BatchRead(read.reply),
                 };
-                place.insert(Sent { waiting, at: now });
+                place.insert(SentRequest { waiting, at: now });
                 Admission::Send
             }
         }
     }
 
     /// Removes and returns the in-flight request that matches a response's key.
-    pub(super) fn answered(&mut self, key: Key) -> Option<Answered> {
-        let Sent { waiting, at: sent } = self.sent.remove(&key)?;
+    pub(super) fn take_matching(&mut self, key: RequestKey) -> Option<MatchedRequest> {
+        let SentRequest { waiting, at: sent } = self.sent.remove(&key)?;
         let mut held = self.held.remove(&key).unwrap_or_default();
         let next = held.pop_front().map(|(request, _)| request);
         if !held.is_empty() {
             self.held.insert(key, held);
         }
-        Some(Answered { waiting, sent, next })
+        Some(MatchedRequest { waiting, sent, next })
     }
 
     /// Fails every request that was sent or queued at or before `before`. Returns the number of outstanding
@@ -104,7 +104,8 @@ impl Outstanding {
     pub(super) fn expire(&mut self, before: Duration) -> usize {
         let mut freed = 0;
         for sent in self.sent.values_mut().filter(|sent| sent.at <= before) {
-            if let Waiting::Add(_, bytes) = std::mem::replace(&mut sent.waiting, Waiting::Abandoned) {
+            if let PendingReply::Add(_, bytes) = std::mem::replace(&mut sent.waiting, PendingReply::Abandoned)
+            {
                 freed += bytes;
             }
         }
@@ -145,22 +146,22 @@ mod tests {
 
     const AT: Duration = Duration::from_secs(1);
 
-    fn read(flags: Flags) -> (Outgoing, oneshot::Receiver<ReadAnswer>) {
+    fn read(flags: Flags) -> (OutgoingRequest, oneshot::Receiver<ReadResponse>) {
         let (reply, answer) = oneshot::channel();
-        (Outgoing::Read(Read { ledger: LedgerId(1), entry: None, flags, key: None, reply }), answer)
+        (OutgoingRequest::Read(Read { ledger: LedgerId(1), entry: None, flags, key: None, reply }), answer)
     }
 
-    fn add() -> (Outgoing, mpsc::UnboundedReceiver<AddDone>) {
+    fn add() -> (OutgoingRequest, mpsc::UnboundedReceiver<AddDone>) {
         let (to, done) = mpsc::unbounded_channel();
         let reply = AddReply::new(to, 2, 0, EntryId(5), 7);
         let (head, payload) = (Bytes::from_static(b"head"), Bytes::from_static(b"payload"));
-        (Outgoing::Add(Add { ledger: LedgerId(1), entry: EntryId(5), head, payload, reply }), done)
+        (OutgoingRequest::Add(Add { ledger: LedgerId(1), entry: EntryId(5), head, payload, reply }), done)
     }
 
     #[test]
     fn a_fencing_read_never_gets_the_answer_of_a_plain_read_of_the_same_entry() {
-        let mut outstanding = Outstanding::default();
-        let key = Key::Read(LedgerId(1), None);
+        let mut outstanding = OutstandingRequests::default();
+        let key = RequestKey::Read(LedgerId(1), None);
         let (plain, mut plain_answer) = read(Flags::NONE);
         let (fencing, mut fencing_answer) = read(Flags::RECOVERY_READ);
         assert_eq!(outstanding.admit(plain, AT, |_| ()), Admission::Send);
@@ -168,8 +169,8 @@ mod tests {
             outstanding.admit(fencing, AT, |_| panic!("the fencing read must stay queued")),
             Admission::Held
         );
-        let Answered { waiting, next, .. } = outstanding.answered(key).expect("known");
-        let Waiting::Read(reply) = waiting else { panic!("expected a read") };
+        let MatchedRequest { waiting, next, .. } = outstanding.take_matching(key).expect("known");
+        let PendingReply::Read(reply) = waiting else { panic!("expected a read") };
         reply.send(None).expect("the receiver is still open");
         assert_eq!(plain_answer.try_recv(), Ok(None));
         assert!(fencing_answer.try_recv().is_err());
@@ -177,44 +178,46 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_of_a_request_given_up_completes_nothing() {
-        let mut outstanding = Outstanding::default();
+    fn a_late_response_to_a_timed_out_request_is_ignored() {
+        let mut outstanding = OutstandingRequests::default();
         let (first, mut done) = add();
         outstanding.admit(first, AT, |_| ());
         assert_eq!(outstanding.expire(AT), ENTRY_OVERHEAD + 7);
-        assert_eq!(done.try_recv().expect("told").outcome, AddOutcome::Failed);
+        assert_eq!(done.try_recv().expect("the status is readable").outcome, AddOutcome::Failed);
         let (again, mut done) = add();
         assert_eq!(outstanding.admit(again, AT * 2, |_| ()), Admission::Held);
-        let Answered { waiting, next, sent } =
-            outstanding.answered(Key::Add(LedgerId(1), EntryId(5))).expect("known");
+        let MatchedRequest { waiting, next, sent } =
+            outstanding.take_matching(RequestKey::Add(LedgerId(1), EntryId(5))).expect("known");
         assert_eq!(sent, AT);
-        assert!(matches!(waiting, Waiting::Abandoned) && next.is_some());
+        assert!(matches!(waiting, PendingReply::Abandoned) && next.is_some());
         assert!(done.try_recv().is_err());
     }
 
     #[test]
     fn every_add_gets_an_outcome_when_the_connection_ends() {
-        let mut outstanding = Outstanding::default();
+        let mut outstanding = OutstandingRequests::default();
         let ((first, mut first_done), (second, mut second_done)) = (add(), add());
         outstanding.admit(first, AT, |_| ());
         outstanding.admit(second, AT, |_| ());
         assert_eq!(outstanding.fail_all(), 2 * (ENTRY_OVERHEAD + 7));
         assert!(outstanding.is_empty());
         for done in [&mut first_done, &mut second_done] {
-            assert_eq!(done.try_recv().expect("told").outcome, AddOutcome::Failed);
+            assert_eq!(done.try_recv().expect("the status is readable").outcome, AddOutcome::Failed);
         }
     }
 
     #[test]
     fn held_requests_go_out_in_their_order_and_for_their_own_key_only() {
-        let mut outstanding = Outstanding::default();
+        let mut outstanding = OutstandingRequests::default();
         for flags in [Flags::NONE, Flags::RECOVERY_READ, Flags::NONE] {
             outstanding.admit(add().0, AT, |_| ());
             outstanding.admit(read(flags).0, AT, |_| ());
         }
         let mut released = Vec::new();
-        while let Some(next) = outstanding.answered(Key::Read(LedgerId(1), None)).expect("known").next {
-            let Outgoing::Read(read) = &next else { panic!("a read response released a queued add") };
+        while let Some(next) =
+            outstanding.take_matching(RequestKey::Read(LedgerId(1), None)).expect("known").next
+        {
+            let OutgoingRequest::Read(read) = &next else { panic!("a read response released a queued add") };
             released.push(read.flags);
             assert_eq!(outstanding.admit(next, AT, |_| ()), Admission::Send);
         }

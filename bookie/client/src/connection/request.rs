@@ -73,11 +73,11 @@ impl Drop for AddReply {
 
 /// The response to a read: the status code, with the entry body if the code is [`Code::Ok`]. `None` means
 /// that the bookie did not respond.
-pub(crate) type ReadAnswer = Option<(Code, Option<Bytes>)>;
+pub(crate) type ReadResponse = Option<(Code, Option<Bytes>)>;
 
 /// The response to a batch read: the status code, with consecutive entry bodies if the code is [`Code::Ok`].
 /// `None` means that the bookie did not respond.
-pub(crate) type BatchAnswer = Option<(Code, Vec<Bytes>)>;
+pub(crate) type BatchReadResponse = Option<(Code, Vec<Bytes>)>;
 
 /// An outgoing read of one entry. If it is dropped before the response arrives, the caller receives `None`.
 pub(super) struct Read {
@@ -85,7 +85,7 @@ pub(super) struct Read {
     pub(super) entry: Option<EntryId>,
     pub(super) flags: Flags,
     pub(super) key: Option<MasterKey>,
-    pub(super) reply: oneshot::Sender<ReadAnswer>,
+    pub(super) reply: oneshot::Sender<ReadResponse>,
 }
 
 /// An outgoing read of consecutive entries. If it is dropped before the response arrives, the caller receives
@@ -97,10 +97,10 @@ pub(super) struct BatchRead {
     pub(super) bytes: i64,
     /// The request id, which is unique within the connection.
     pub(super) id: i64,
-    pub(super) reply: oneshot::Sender<BatchAnswer>,
+    pub(super) reply: oneshot::Sender<BatchReadResponse>,
 }
 
-pub(super) enum Outgoing {
+pub(super) enum OutgoingRequest {
     Add(Add),
     Read(Read),
     BatchRead(BatchRead),
@@ -108,18 +108,18 @@ pub(super) enum Outgoing {
 
 /// The key that matches a response to its request. Protocol version 2 has request ids only for batch reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Key {
+pub(super) enum RequestKey {
     Add(LedgerId, EntryId),
     Read(LedgerId, Option<EntryId>),
     BatchRead(i64),
 }
 
-impl Outgoing {
-    pub(super) fn key(&self) -> Key {
+impl OutgoingRequest {
+    pub(super) fn key(&self) -> RequestKey {
         match self {
-            Outgoing::Add(add) => Key::Add(add.ledger, add.entry),
-            Outgoing::Read(read) => Key::Read(read.ledger, read.entry),
-            Outgoing::BatchRead(read) => Key::BatchRead(read.id),
+            OutgoingRequest::Add(add) => RequestKey::Add(add.ledger, add.entry),
+            OutgoingRequest::Read(read) => RequestKey::Read(read.ledger, read.entry),
+            OutgoingRequest::BatchRead(read) => RequestKey::BatchRead(read.id),
         }
     }
 
@@ -127,28 +127,28 @@ impl Outgoing {
     /// zero.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Outgoing::Add(add) => add.payload.len() + ENTRY_OVERHEAD,
-            Outgoing::Read(_) | Outgoing::BatchRead(_) => 0,
+            OutgoingRequest::Add(add) => add.payload.len() + ENTRY_OVERHEAD,
+            OutgoingRequest::Read(_) | OutgoingRequest::BatchRead(_) => 0,
         }
     }
 
     /// Appends the encoded request to `slices`. An add's header and payload are shared, not copied.
     pub(super) fn encode(&self, slices: &mut Vec<Bytes>) {
         let request = match self {
-            Outgoing::Add(add) => {
+            OutgoingRequest::Add(add) => {
                 slices.push(add.head.clone());
                 if !add.payload.is_empty() {
                     slices.push(add.payload.clone());
                 }
                 return;
             }
-            Outgoing::Read(read) => Request::Read {
+            OutgoingRequest::Read(read) => Request::Read {
                 ledger_id: read.ledger,
                 entry_id: read.entry,
                 flags: read.flags,
                 master_key: read.key,
             },
-            Outgoing::BatchRead(read) => Request::BatchRead {
+            OutgoingRequest::BatchRead(read) => Request::BatchRead {
                 ledger_id: read.ledger,
                 first_entry: read.first,
                 request_id: read.id,
@@ -181,7 +181,7 @@ mod tests {
                 payload: payload.clone(),
                 reply: AddReply::new(to.clone(), slot, 0, EntryId(1), payload.len()),
             };
-            Outgoing::Add(add).encode(&mut slices);
+            OutgoingRequest::Add(add).encode(&mut slices);
         }
         let written: Vec<_> = slices.iter().filter(|slice| slice.len() == payload.len()).collect();
         assert_eq!(written.len(), 3);

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// The transaction id of the START_TLS request, which is the first request on the connection.
 const TXN_ID: u64 = 0;
 /// Maximum size of the START_TLS response, which normally has a few dozen bytes.
-const ANSWER_BYTES_MAX: usize = 4 * 1024;
+const RESPONSE_BYTES_MAX: usize = 4 * 1024;
 
 /// Sends START_TLS and performs the handshake. The bookie's certificate must be valid for the host in
 /// `address` (`host:port`). The caller must apply a timeout.
@@ -27,11 +27,11 @@ pub(super) async fn start(mut stream: Stream, address: &str, tls: &TlsClient) ->
     v3::encode(&request, &mut out);
     stream.writer.write_all(&out).await?;
     stream.writer.flush().await?;
-    let mut decoder = frame::Decoder::new(ANSWER_BYTES_MAX);
+    let mut decoder = frame::Decoder::new(RESPONSE_BYTES_MAX);
     let mut buffer = BytesMut::new();
-    let answer = loop {
-        if let Some(answer) = decoder.decode(&mut buffer).map_err(io::Error::other)? {
-            break v3::decode_response(answer).map_err(io::Error::other)?;
+    let response = loop {
+        if let Some(response) = decoder.decode(&mut buffer).map_err(io::Error::other)? {
+            break v3::decode_response(response).map_err(io::Error::other)?;
         }
         if stream.reader.read_buf(&mut buffer).await? == 0 {
             return Err(io::Error::new(
@@ -40,7 +40,7 @@ pub(super) async fn start(mut stream: Stream, address: &str, tls: &TlsClient) ->
             ));
         }
     };
-    if answer.status != StatusCode::Eok as i32 {
+    if response.status != StatusCode::Eok as i32 {
         return Err(io::Error::new(
             io::ErrorKind::ConnectionRefused,
             "the bookie does not support TLS; start it with --tls-cert and --tls-key, or remove --tls-ca \

@@ -1,8 +1,8 @@
 //! Runs a connection's background task, which connects when there are requests to send and fails the requests
 //! that cannot be sent.
 
-use super::live::Live;
-use super::request::Outgoing;
+use super::live::ActiveConnection;
+use super::request::OutgoingRequest;
 use super::{Context, Shared};
 use magnetar_common::net::Stream;
 use magnetar_proto_bookkeeper::BookieId;
@@ -12,16 +12,16 @@ use std::time::Duration;
 
 /// Initial reconnect backoff, which doubles with each failed attempt. During the backoff, requests fail
 /// immediately instead of each waiting for a connection attempt.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Maximum reconnect backoff. It is short so that a restarted bookie is used again soon.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Connects to the bookie and sends queued requests until every handle to the connection is dropped. All
 /// queued requests have an outcome when this returns.
 pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
     let context = shared.context.clone();
     let env = &context.env;
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     let mut retry_at = Duration::ZERO;
     let mut batch = Vec::new();
     while shared.take(&mut batch).await {
@@ -31,28 +31,28 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
         }
         match connect(&bookie, &context).await {
             Ok(stream) => {
-                pause = PAUSE_MIN;
-                let error = Live::new(&shared, env).serve(stream, &mut batch).await;
+                backoff = BACKOFF_MIN;
+                let error = ActiveConnection::new(&shared, env).serve(stream, &mut batch).await;
                 if let Err(error) = error {
                     tracing::info!(%bookie, %error, "lost the connection to a bookie; its pending requests fail, and a later request \
                          reconnects");
                     // The backoff prevents a tight reconnect loop when connections break immediately.
-                    retry_at = env.clock.now() + PAUSE_MIN;
+                    retry_at = env.clock.now() + BACKOFF_MIN;
                 }
             }
             Err(error) => {
-                if pause == PAUSE_MIN {
+                if backoff == BACKOFF_MIN {
                     tracing::warn!(%bookie, %error, "could not connect to a bookie; its requests fail until a retry succeeds");
                 }
-                retry_at = env.clock.now() + pause;
-                pause = (pause * 2).min(PAUSE_MAX);
+                retry_at = env.clock.now() + backoff;
+                backoff = (backoff * 2).min(BACKOFF_MAX);
             }
         }
         fail(&shared, &mut batch);
     }
 }
 
-fn fail(shared: &Shared, batch: &mut Vec<Outgoing>) {
+fn fail(shared: &Shared, batch: &mut Vec<OutgoingRequest>) {
     batch.drain(..).for_each(|request| shared.fail(request));
 }
 

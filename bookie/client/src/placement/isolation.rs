@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_survive_the_way_through_a_ledgers_record() {
+    fn groups_round_trip_through_ledger_metadata() {
         let isolation = Isolation { primary: set(&["a", "b"]), secondary: set(&["c"]) };
         let custom = isolation.to_custom().into_iter().collect();
         assert_eq!(Isolation::of(&custom), isolation);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn both_of_pulsars_spellings_are_read_and_nonsense_isolates_nothing() {
+    fn both_pulsar_formats_are_read_and_a_malformed_policy_is_ignored() {
         let read = |text: &str| {
             Isolation::of(&BTreeMap::from([(KEY.to_owned(), Bytes::copy_from_slice(text.as_bytes()))]))
         };

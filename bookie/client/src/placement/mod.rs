@@ -17,7 +17,7 @@ mod tests;
 pub use self::isolation::Isolation;
 pub use self::location::Location;
 pub use self::select::{Candidate, PlacementError, RackRule, Slot, Trust, place};
-pub(crate) use self::space::Space;
+pub(crate) use self::space::FreeSpaceCache;
 pub(crate) use self::topology::TopologyWatch;
 
 use crate::client::{Client, LedgerOptions};
@@ -60,17 +60,17 @@ impl PlacementPolicy {
 
 /// A ledger's placement constraints: its write quorum and its isolation groups. They never change.
 #[derive(Clone, Debug)]
-pub(crate) struct Needs {
+pub(crate) struct Constraints {
     write_quorum: usize,
     isolation: Isolation,
 }
 
-impl Needs {
-    pub(crate) fn of_options(options: &LedgerOptions) -> Self {
+impl Constraints {
+    pub(crate) fn from_options(options: &LedgerOptions) -> Self {
         Self::new(options.write_quorum, &options.custom)
     }
 
-    pub(crate) fn of_record(record: &LedgerMetadata) -> Self {
+    pub(crate) fn from_metadata(record: &LedgerMetadata) -> Self {
         Self::new(record.write_quorum, &record.custom)
     }
 
@@ -80,34 +80,34 @@ impl Needs {
     }
 }
 
-/// Chooses `size` writable bookies for a new ledger, excluding those in `unfit`.
+/// Chooses `size` writable bookies for a new ledger, excluding those in `ineligible`.
 pub(crate) fn ensemble(
     client: &Client,
-    needs: &Needs,
+    constraints: &Constraints,
     size: usize,
-    unfit: &[BookieId],
+    ineligible: &[BookieId],
 ) -> Result<Vec<BookieId>, PlacementError> {
     let slots = vec![Slot::Wanted; size];
-    let chosen = choose(client, needs, &slots, unfit, Trust::First)?;
+    let chosen = choose(client, constraints, &slots, ineligible, Trust::First)?;
     Ok(chosen.into_iter().map(|(_, bookie)| bookie).collect())
 }
 
-/// Replaces the bookies in as many of the `failed` slots as possible, excluding those in `unfit`. Returns the
+/// Replaces the bookies in as many of the `failed` slots as possible, excluding those in `ineligible`. Returns the
 /// new ensemble and the slots that changed.
 pub(crate) fn replace(
     client: &Client,
-    needs: &Needs,
+    constraints: &Constraints,
     before: &[BookieId],
     failed: Slots,
-    unfit: &[BookieId],
+    ineligible: &[BookieId],
     trust: Trust,
 ) -> (Vec<BookieId>, Slots) {
     let (mut ensemble, mut changed) = (before.to_vec(), Slots::NONE);
     let mut wanted: Vec<usize> = failed.iter().collect();
-    let excluded = [before, unfit].concat();
+    let excluded = [before, ineligible].concat();
     while !wanted.is_empty() {
         let slots = slots_of(client, before, |slot| wanted.contains(&slot));
-        match choose(client, needs, &slots, &excluded, trust) {
+        match choose(client, constraints, &slots, &excluded, trust) {
             Ok(chosen) => {
                 for (slot, bookie) in chosen {
                     tracing::warn!(slot, failed = %before[slot], replacement = %bookie, "chose a replacement for a failed or slow bookie in a ledger's ensemble");
@@ -124,17 +124,17 @@ pub(crate) fn replace(
     (ensemble, changed)
 }
 
-/// Chooses a bookie to take over the replicas of `slot`. The result is in neither `ensemble` nor `unfit`.
+/// Chooses a bookie to take over the replicas of `slot`. The result is in neither `ensemble` nor `ineligible`.
 pub(crate) fn replacement(
     client: &Client,
-    needs: &Needs,
+    constraints: &Constraints,
     ensemble: &[BookieId],
     slot: usize,
-    unfit: &[BookieId],
+    ineligible: &[BookieId],
 ) -> Result<BookieId, PlacementError> {
     let slots = slots_of(client, ensemble, |at| at == slot);
-    let excluded = [ensemble, unfit].concat();
-    let chosen = choose(client, needs, &slots, &excluded, Trust::First)?;
+    let excluded = [ensemble, ineligible].concat();
+    let chosen = choose(client, constraints, &slots, &excluded, Trust::First)?;
     let none = PlacementError::TooFewBookies { needed: 1, found: 0 };
     chosen.into_iter().next().map(|(_, bookie)| bookie).ok_or(none)
 }
@@ -161,28 +161,28 @@ fn location(client: &Client, bookie: &BookieId, info: Option<&ServiceInfo>) -> L
 
 fn choose(
     client: &Client,
-    needs: &Needs,
+    constraints: &Constraints,
     slots: &[Slot],
     excluded: &[BookieId],
     trust: Trust,
 ) -> Result<Vec<(usize, BookieId)>, PlacementError> {
     let (bookies, topology, policy) =
         (client.directory().now(), client.topology().now(), client.placement_policy());
-    let fit = bookies.writable().filter(|(id, _)| !excluded.contains(id));
+    let eligible = bookies.writable().filter(|(id, _)| !excluded.contains(id));
     let candidate = |(id, info): (&BookieId, &ServiceInfo)| {
         Some(Candidate {
             id: id.clone(),
             location: location(client, id, Some(info)),
-            tier: needs.isolation.tier(&topology, id)?,
+            tier: constraints.isolation.tier(&topology, id)?,
             trusted: !client.pool().is_distrusted(id),
             weight: client.space().free_bytes(id).filter(|_| policy.weigh_free_space),
         })
     };
-    let candidates: Vec<Candidate> = fit.filter_map(candidate).collect();
+    let candidates: Vec<Candidate> = eligible.filter_map(candidate).collect();
     // Free space matters only if there are more candidates than slots.
     if policy.weigh_free_space && candidates.len() > slots.len() {
         client.space().refresh(client.pool().context());
     }
     let seed = client.env().random.next_u64();
-    place(slots, needs.write_quorum, &candidates, policy.rule(), trust, seed)
+    place(slots, constraints.write_quorum, &candidates, policy.rule(), trust, seed)
 }

@@ -6,7 +6,7 @@
 //! requires.
 
 use super::location::Location;
-use super::weights::{Chance, capped};
+use super::weights::{SplitMix64, capped};
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,10 +142,10 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(slots: &'a [Slot], write_quorum: usize, pool: &[&'a Candidate], racks: usize, seed: u64) -> Self {
-        let mut chance = Chance::new(seed);
+        let mut rng = SplitMix64::new(seed);
         let weights = capped(pool.iter().map(|candidate| candidate.weight));
         let mut drawn: Vec<_> =
-            pool.iter().zip(weights).map(|(candidate, weight)| (chance.draw(weight), *candidate)).collect();
+            pool.iter().zip(weights).map(|(candidate, weight)| (rng.draw(weight), *candidate)).collect();
         drawn.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.id.cmp(&b.1.id)));
         let mut left: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (number, (_, candidate)) in drawn.into_iter().enumerate().rev() {
@@ -178,7 +178,7 @@ impl<'a> Search<'a> {
             let Some((number, candidate)) = self.left.get_mut(rack).and_then(Vec::pop) else { continue };
             self.places[slot] = Some(&candidate.location);
             chosen.push((slot, candidate));
-            if self.may_still_hold(slot) && self.fill(at + 1, chosen) {
+            if self.can_satisfy_rack_rule(slot) && self.fill(at + 1, chosen) {
                 return true;
             }
             chosen.pop();
@@ -225,7 +225,7 @@ impl<'a> Search<'a> {
 
     /// Returns whether every write set that contains `slot` spans enough racks, or still can once its empty
     /// slots are filled.
-    fn may_still_hold(&self, slot: usize) -> bool {
+    fn can_satisfy_rack_rule(&self, slot: usize) -> bool {
         let size = self.places.len();
         (0..self.write_quorum).all(|back| {
             let first = (slot + size - back) % size;

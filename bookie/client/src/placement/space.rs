@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Minimum interval between refreshes of the bookies' free space.
-const INTERVAL: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A cache of each bookie's free space. Clones share the cache.
 #[derive(Clone, Default)]
-pub(crate) struct Space {
+pub(crate) struct FreeSpaceCache {
     state: Arc<Mutex<State>>,
 }
 
@@ -25,7 +25,7 @@ struct State {
     next_round: Duration,
 }
 
-impl Space {
+impl FreeSpaceCache {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -42,7 +42,7 @@ impl Space {
             if now < state.next_round {
                 return;
             }
-            state.next_round = now + INTERVAL;
+            state.next_round = now + REFRESH_INTERVAL;
         }
         let (space, context) = (self.clone(), context.clone());
         tokio::spawn(async move {

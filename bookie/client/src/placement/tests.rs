@@ -80,7 +80,7 @@ fn a_small_rack_is_not_in_every_ensemble_once_the_rule_holds() {
 }
 
 #[test]
-fn a_replacement_goes_by_the_racks_of_those_who_stay() {
+fn a_replacement_considers_the_racks_of_the_remaining_bookies() {
     let candidates = candidates("a a a b");
     let at = |rack| Slot::Kept(Location::parse(rack));
     for seed in 0..50 {
@@ -94,7 +94,7 @@ fn a_replacement_goes_by_the_racks_of_those_who_stay() {
 }
 
 #[test]
-fn bookies_that_failed_lately_are_taken_only_when_there_is_no_other_way() {
+fn recently_failed_bookies_are_chosen_only_as_a_last_resort() {
     let mut candidates = candidates("a b c d");
     candidates[0].trusted = false;
     let slots = vec![Slot::Wanted; 3];
@@ -118,7 +118,7 @@ fn a_higher_tier_is_touched_only_when_the_lower_ones_do_not_suffice() {
 }
 
 #[test]
-fn emptier_bookies_get_more() {
+fn bookies_with_more_free_space_are_chosen_more_often() {
     let mut candidates = candidates("a b c d e f");
     for (at, candidate) in candidates.iter_mut().enumerate() {
         candidate.weight = Some(if at == 0 { 300 } else { 100 });

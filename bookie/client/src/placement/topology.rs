@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Delay before a failed read of the rack configuration is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The configured rack of each bookie, keyed by isolation group and bookie id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl TopologyWatch {
 async fn keep_following(store: SharedMetadata, mut watch: Watch, sender: watch::Sender<Arc<Topology>>) {
     let mut stale = false;
     loop {
-        let wait = if stale { RETRY } else { Duration::MAX };
+        let wait = if stale { RETRY_DELAY } else { Duration::MAX };
         tokio::select! {
             event = tokio::time::timeout(wait, watch.next()) => if let Ok(None) = event { return },
             () = sender.closed() => return,
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_changed_record_is_followed_and_a_senseless_one_is_not() {
+    async fn a_changed_record_is_applied_and_a_malformed_one_is_ignored() {
         let store: SharedMetadata = Arc::new(MemoryStore::new());
         let mut following = TopologyWatch::follow(store.clone()).await.expect("the record");
         assert!(following.now().is_empty());

@@ -19,9 +19,9 @@ pub(super) fn capped(weights: impl Iterator<Item = Option<u64>>) -> Vec<f64> {
 }
 
 /// A seeded pseudo-random number generator (SplitMix64).
-pub(super) struct Chance(u64);
+pub(super) struct SplitMix64(u64);
 
-impl Chance {
+impl SplitMix64 {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -46,16 +46,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_weight_is_the_median_and_a_giant_is_capped() {
+    fn an_unknown_weight_is_the_median_and_an_outlier_is_capped() {
         assert_eq!(capped([Some(10), None, Some(10), Some(1000)].into_iter()), [10.0, 10.0, 10.0, 30.0]);
         assert_eq!(capped([None, None].into_iter()), [1.0, 1.0]);
         assert!(capped([Some(0), Some(0)].into_iter()).iter().all(|weight| *weight > 0.0));
     }
 
     #[test]
-    fn who_has_three_times_the_space_is_drawn_first_three_times_as_often() {
-        let mut chance = Chance::new(7);
-        let first = (0..40_000).filter(|_| chance.draw(3.0) < chance.draw(1.0)).count();
+    fn a_bookie_with_three_times_the_space_is_drawn_first_three_times_as_often() {
+        let mut rng = SplitMix64::new(7);
+        let first = (0..40_000).filter(|_| rng.draw(3.0) < rng.draw(1.0)).count();
         assert!((29_000..31_000).contains(&first), "{first}");
     }
 }

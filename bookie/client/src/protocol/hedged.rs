@@ -9,7 +9,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use std::time::Duration;
 
 /// Number of samples at which all counts in the latency histogram are halved, so that old samples fade.
-const MEMORY: u32 = 2_048;
+const DECAY_SAMPLES: u32 = 2_048;
 /// Number of buckets in the latency histogram. There are four per doubling, from 32 microseconds up to about
 /// 34 s.
 const BUCKETS: usize = 80;
@@ -17,13 +17,13 @@ const FIRST_BUCKET_US: f64 = 32.0;
 /// Minimum number of samples before the latency histogram is used.
 const READS_MIN: u32 = 64;
 /// Number of reads that earn the budget for one hedged read, so at most one read in twenty is hedged.
-const SHARE: u32 = 20;
+const READS_PER_HEDGE: u32 = 20;
 /// Maximum number of hedged reads that the budget can accumulate.
-const BURST: u32 = 10;
+const HEDGE_BURST: u32 = 10;
 /// Minimum delay before a hedged read, so that scheduler jitter is not mistaken for a slow bookie.
-const WAIT_MIN: Duration = Duration::from_millis(2);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2);
 /// Maximum delay before a hedged read. It is also the delay while there are too few latency samples.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The percentile of read latency after which a read is hedged.
 const PERCENTILE: u64 = 95;
 
@@ -33,27 +33,27 @@ const PERCENTILE: u64 = 95;
 pub struct Speculation {
     buckets: [u32; BUCKETS],
     reads: u32,
-    /// The remaining budget for hedged reads. Each read adds 1, and a hedged read costs [`SHARE`].
-    allowance: u32,
+    /// The remaining budget for hedged reads. Each read adds 1, and a hedged read costs [`READS_PER_HEDGE`].
+    budget: u32,
 }
 
 impl Default for Speculation {
     fn default() -> Self {
-        Self { buckets: [0; BUCKETS], reads: 0, allowance: 0 }
+        Self { buckets: [0; BUCKETS], reads: 0, budget: 0 }
     }
 }
 
 impl Speculation {
     /// Records the start of a read, which adds to the budget for hedged reads.
     pub fn on_read(&mut self) {
-        self.allowance = (self.allowance + 1).min(BURST * SHARE);
+        self.budget = (self.budget + 1).min(HEDGE_BURST * READS_PER_HEDGE);
     }
 
     /// Records the latency of a replica's response.
     pub fn on_answer(&mut self, latency: Duration) {
         self.buckets[bucket(latency)] += 1;
         self.reads += 1;
-        if self.reads >= MEMORY {
+        if self.reads >= DECAY_SAMPLES {
             self.buckets.iter_mut().for_each(|count| *count /= 2);
             self.reads = self.buckets.iter().sum();
         }
@@ -62,7 +62,7 @@ impl Speculation {
     /// Returns how long a read waits for the first replica before it may be hedged to a second one.
     pub fn wait(&self) -> Duration {
         if self.reads < READS_MIN {
-            return WAIT_MAX;
+            return HEDGE_DELAY_MAX;
         }
         let wanted = u64::from(self.reads) * PERCENTILE / 100;
         let mut seen = 0;
@@ -71,14 +71,14 @@ impl Speculation {
             seen > wanted
         };
         let slow = self.buckets.iter().position(reached).unwrap_or(BUCKETS - 1);
-        upper_bound(slow).clamp(WAIT_MIN, WAIT_MAX)
+        upper_bound(slow).clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
     }
 
     /// Spends the budget for one hedged read. Returns false if the budget is insufficient.
     fn take(&mut self) -> bool {
-        let enough = self.allowance >= SHARE;
+        let enough = self.budget >= READS_PER_HEDGE;
         if enough {
-            self.allowance -= SHARE;
+            self.budget -= READS_PER_HEDGE;
         }
         enough
     }
@@ -135,7 +135,7 @@ pub struct HedgedRead {
     left: Vec<usize>,
     /// Number of requests that are waiting for a response.
     waiting: usize,
-    second_at: Option<Duration>,
+    hedge_at: Option<Duration>,
     unreadable: bool,
 }
 
@@ -144,7 +144,7 @@ impl HedgedRead {
     pub fn new(mut slots: Vec<usize>, now: Duration, speculation: &mut Speculation) -> Self {
         slots.reverse();
         speculation.on_read();
-        Self { left: slots, waiting: 0, second_at: Some(now + speculation.wait()), unreadable: false }
+        Self { left: slots, waiting: 0, hedge_at: Some(now + speculation.wait()), unreadable: false }
     }
 
     /// Records that a replica did not return the entry.
@@ -156,11 +156,11 @@ impl HedgedRead {
     /// Returns the next step of the read. Call this at the start, after each miss, and at the time given by
     /// [`Step::Wait`].
     pub fn poll(&mut self, now: Duration, speculation: &mut Speculation) -> Step {
-        let second = self.waiting == 1 && self.second_at.is_some_and(|at| now >= at);
+        let second = self.waiting == 1 && self.hedge_at.is_some_and(|at| now >= at);
         if second {
             // A read gets one chance to hedge. Otherwise a slow read without budget would be polled
             // continuously.
-            self.second_at = None;
+            self.hedge_at = None;
         }
         let ask = self.waiting == 0 || (second && !self.left.is_empty() && speculation.take());
         if let Some(slot) = self.left.pop_if(|_| ask) {
@@ -170,7 +170,7 @@ impl HedgedRead {
         match (self.waiting, self.unreadable) {
             (0, true) => Step::Unreadable,
             (0, false) => Step::NoSuchEntry,
-            (1, _) if !self.left.is_empty() => Step::Wait(self.second_at),
+            (1, _) if !self.left.is_empty() => Step::Wait(self.hedge_at),
             _ => Step::Wait(None),
         }
     }
@@ -229,7 +229,7 @@ mod tests {
     fn a_second_replica_is_asked_once_the_first_is_slower_than_reads_are() {
         let mut speculation = learned();
         let wait = speculation.wait();
-        assert!(wait >= WAIT_MIN && wait <= MS * 3, "{wait:?}");
+        assert!(wait >= HEDGE_DELAY_MIN && wait <= MS * 3, "{wait:?}");
         let mut read = HedgedRead::new(vec![0, 1, 2], MS, &mut speculation);
         assert_eq!(read.poll(MS, &mut speculation), Step::Ask(0));
         let at = MS + wait;
@@ -259,11 +259,11 @@ mod tests {
                 seconds += 1;
             }
         }
-        assert!((100..=500 + BURST).contains(&seconds), "{seconds} of 10,000 reads were hedged");
+        assert!((100..=500 + HEDGE_BURST).contains(&seconds), "{seconds} of 10,000 reads were hedged");
     }
 
     #[test]
-    fn what_is_usual_follows_the_bookies() {
+    fn the_hedge_delay_follows_recent_latency() {
         let mut speculation = learned();
         for _ in 0..10_000 {
             speculation.on_answer(MS * 100);

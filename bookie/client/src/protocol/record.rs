@@ -9,9 +9,11 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 
+pub use crate::compat::NotOurs;
+
 /// The error when a ledger's metadata shows that the caller may not change the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotOurs {
+pub enum OwnershipError {
     /// Another client has started or finished a recovery, or the ensemble is not the one that the writer
     /// stored.
     #[error("another client has taken over the ledger")]
@@ -36,7 +38,7 @@ pub fn close_recovered(
     record: &LedgerMetadata,
     closed: LedgerState,
     segments: &BTreeMap<EntryId, Vec<BookieId>>,
-) -> Result<Option<LedgerMetadata>, NotOurs> {
+) -> Result<Option<LedgerMetadata>, OwnershipError> {
     match record.state {
         LedgerState::InRecovery => {
             let mut record = closed_at(record, closed);
@@ -49,7 +51,7 @@ pub fn close_recovered(
             Ok(Some(record))
         }
         LedgerState::Closed { .. } => Ok(None),
-        LedgerState::Open => Err(NotOurs::Reopened),
+        LedgerState::Open => Err(OwnershipError::Reopened),
     }
 }
 
@@ -58,11 +60,11 @@ pub fn close_recovered(
 pub fn close_written(
     record: &LedgerMetadata,
     closed: LedgerState,
-) -> Result<Option<LedgerMetadata>, NotOurs> {
+) -> Result<Option<LedgerMetadata>, OwnershipError> {
     match record.state {
         LedgerState::Open => Ok(Some(closed_at(record, closed))),
         other if other == closed => Ok(None),
-        LedgerState::InRecovery | LedgerState::Closed { .. } => Err(NotOurs::TakenOver),
+        LedgerState::InRecovery | LedgerState::Closed { .. } => Err(OwnershipError::TakenOver),
     }
 }
 
@@ -85,16 +87,16 @@ pub fn change_ensemble(
     first_entry: EntryId,
     before: &[BookieId],
     ensemble: &[BookieId],
-) -> Result<Option<LedgerMetadata>, NotOurs> {
+) -> Result<Option<LedgerMetadata>, OwnershipError> {
     let (start, now) = record.last_segment();
     if record.state != LedgerState::Open || start > first_entry {
-        return Err(NotOurs::TakenOver);
+        return Err(OwnershipError::TakenOver);
     }
     if now == ensemble {
         return Ok(None);
     }
     if now != before {
-        return Err(NotOurs::TakenOver);
+        return Err(OwnershipError::TakenOver);
     }
     let mut record = record.clone();
     // If `first_entry` is the start of the last segment, that segment has no confirmed entry and is
@@ -132,15 +134,21 @@ mod tests {
         LedgerState::Closed { last_entry: Some(EntryId(last)), length: last + 1 }
     }
 
-    fn changed(state: LedgerState, first: u64, before: &str) -> Result<Option<LedgerMetadata>, NotOurs> {
+    fn changed(
+        state: LedgerState,
+        first: u64,
+        before: &str,
+    ) -> Result<Option<LedgerMetadata>, OwnershipError> {
         change_ensemble(&record(state), EntryId(first), &bookies(before), &bookies("a d e"))
     }
 
     #[test]
     fn a_segment_with_confirmed_entries_is_kept_and_one_without_is_replaced() {
-        let after = changed(LedgerState::Open, 9, "a d c").expect("ours").expect("a change");
+        let after =
+            changed(LedgerState::Open, 9, "a d c").expect("the caller owns the ledger").expect("a change");
         assert_eq!(after.segments.keys().map(|first| first.0).collect::<Vec<_>>(), [0, 5, 9]);
-        let after = changed(LedgerState::Open, 5, "a d c").expect("ours").expect("a change");
+        let after =
+            changed(LedgerState::Open, 5, "a d c").expect("the caller owns the ledger").expect("a change");
         assert_eq!(after.segments.into_values().collect::<Vec<_>>(), [bookies("a b c"), bookies("a d e")]);
     }
 
@@ -153,8 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_in_other_hands_is_not_changed() {
-        let taken = Err(NotOurs::TakenOver);
+    fn a_ledger_that_was_taken_over_is_not_changed() {
+        let taken = Err(OwnershipError::TakenOver);
         assert_eq!(changed(LedgerState::InRecovery, 9, "a d c"), taken);
         assert_eq!(changed(closed(4), 9, "a d c"), taken);
         assert_eq!(changed(LedgerState::Open, 9, "a b c"), taken);
@@ -164,8 +172,11 @@ mod tests {
     #[test]
     fn a_closed_ledger_is_never_closed_at_another_end() {
         assert_eq!(close_written(&record(closed(7)), closed(7)), Ok(None));
-        assert_eq!(close_written(&record(closed(7)), closed(6)), Err(NotOurs::TakenOver));
-        assert_eq!(close_written(&record(LedgerState::InRecovery), closed(7)), Err(NotOurs::TakenOver));
+        assert_eq!(close_written(&record(closed(7)), closed(6)), Err(OwnershipError::TakenOver));
+        assert_eq!(
+            close_written(&record(LedgerState::InRecovery), closed(7)),
+            Err(OwnershipError::TakenOver)
+        );
         assert_eq!(close_recovered(&record(closed(7)), closed(8), &BTreeMap::new()), Ok(None));
         assert_eq!(begin_recovery(&record(closed(7))), None);
     }
@@ -175,9 +186,9 @@ mod tests {
         assert_eq!(begin_recovery(&record(LedgerState::Open)), Some(record(LedgerState::InRecovery)));
         let segments = BTreeMap::from([(EntryId(5), bookies("a d e"))]);
         let after = close_recovered(&record(LedgerState::InRecovery), closed(7), &segments);
-        let after = after.expect("ours").expect("a change");
+        let after = after.expect("the caller owns the ledger").expect("a change");
         assert_eq!((after.state, after.last_segment()), (closed(7), (EntryId(5), &bookies("a d e")[..])));
         let reopened = close_recovered(&record(LedgerState::Open), closed(7), &segments);
-        assert_eq!(reopened, Err(NotOurs::Reopened));
+        assert_eq!(reopened, Err(OwnershipError::Reopened));
     }
 }

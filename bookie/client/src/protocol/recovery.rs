@@ -131,7 +131,7 @@ impl RecoveryMachine {
             // ended, are ignored.
             _ => {}
         }
-        self.go_on();
+        self.advance();
     }
 
     /// Returns whether a response about `entry` can still affect the recovery. `None` stands for the initial
@@ -146,11 +146,11 @@ impl RecoveryMachine {
 
     /// Runs a closure on the writer that rewrites the recovered entries, and then advances the recovery.
     /// Callers use this to report add outcomes (see [`WriterMachine::on_added`]) and bookie replacements.
-    pub fn tell_writer(&mut self, tell: impl FnOnce(&mut WriterMachine)) {
+    pub fn tell_writer(&mut self, update: impl FnOnce(&mut WriterMachine)) {
         if let Phase::Copying(copying) = &mut self.phase {
-            tell(&mut copying.writer);
+            update(&mut copying.writer);
         }
-        self.go_on();
+        self.advance();
     }
 
     /// Returns the next action that the caller must perform, if any.
@@ -176,15 +176,15 @@ impl RecoveryMachine {
         self.actions.clear();
     }
 
-    fn go_on(&mut self) {
+    fn advance(&mut self) {
         let Phase::Copying(copying) = &mut self.phase else { return };
-        if let Err(failure) = copying.write_found() {
+        if let Err(failure) = copying.rewrite_found() {
             return self.end(Err(failure));
         }
         if let Some(recovered) = copying.recovered() {
             return self.end(Ok(recovered));
         }
-        copying.probe_on(self.quorum, self.window, &mut self.actions);
+        copying.fill_probe_window(self.quorum, self.window, &mut self.actions);
         while let Some(action) = copying.writer.poll_action() {
             self.actions.push_back(match action {
                 writer::Action::Send { slot, entry } => Action::Send { slot, entry },
@@ -216,7 +216,7 @@ impl Copying {
 
     /// Rewrites, in order, the entries that the probes have found. Stops at the first entry that is undecided
     /// or absent.
-    fn write_found(&mut self) -> Result<(), RecoveryFailure> {
+    fn rewrite_found(&mut self) -> Result<(), RecoveryFailure> {
         while let Some(probe) = self.probes.front() {
             match probe.progress() {
                 Progress::Waiting => break,
@@ -247,7 +247,7 @@ impl Copying {
     }
 
     /// Starts probes for the entries in the window that are not being probed yet.
-    fn probe_on(&mut self, quorum: Quorum, window: u64, actions: &mut VecDeque<Action>) {
+    fn fill_probe_window(&mut self, quorum: Quorum, window: u64, actions: &mut VecDeque<Action>) {
         if self.ended {
             return;
         }
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_of_entries_is_probed_behind_the_last_confirmed_one() {
+    fn a_window_of_entries_after_the_last_add_confirmed_is_probed() {
         let mut machine = fenced();
         let asked: Vec<_> = actions(&mut machine);
         assert_eq!(asked.len(), WINDOW as usize * 3);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_behind_the_first_absent_entry_is_of_no_interest() {
+    fn entries_after_the_first_absent_one_are_ignored() {
         let mut machine = fenced();
         for slot in 0..3 {
             machine.on_answer(slot, Some(EntryId(7)), Answer::Unknown);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_unknown_fate_ends_the_attempt_and_not_the_ledger() {
+    fn an_undecidable_entry_fails_recovery_instead_of_truncating_the_ledger() {
         let mut machine = fenced();
         machine.on_answer(0, Some(EntryId(5)), Answer::Absent);
         machine.on_answer(1, Some(EntryId(5)), Answer::Unknown);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_moves_on_with_what_is_durable() {
+    fn the_window_advances_as_entries_become_durable() {
         let mut machine = fenced();
         actions(&mut machine);
         machine.on_answer(0, Some(EntryId(5)), entry(5, Some(4)));

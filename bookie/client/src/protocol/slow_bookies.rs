@@ -104,7 +104,7 @@ pub struct SlowBookies<K> {
     next_verdict: Duration,
     next_replacement: Duration,
     /// The median add latency of the bookies outside quarantine, from the last window with samples.
-    usual: Duration,
+    typical_latency: Duration,
 }
 
 impl<K: Ord + Clone> SlowBookies<K> {
@@ -116,7 +116,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
             verdicts: Vec::new(),
             next_verdict: Duration::ZERO,
             next_replacement: Duration::ZERO,
-            usual: Duration::ZERO,
+            typical_latency: Duration::ZERO,
         }
     }
 
@@ -129,18 +129,24 @@ impl<K: Ord + Clone> SlowBookies<K> {
             .retain(|bookie, _| registered.contains(bookie) || samples.iter().any(|(k, _)| k == bookie));
         let compared: Vec<&(K, Duration)> =
             samples.iter().filter(|(bookie, _)| !self.is_quarantined(bookie)).collect();
-        if let Some(usual) = lower_median(compared.iter().map(|(_, latency)| *latency)) {
-            self.usual = usual;
+        if let Some(typical_latency) = lower_median(compared.iter().map(|(_, latency)| *latency)) {
+            self.typical_latency = typical_latency;
         }
         for (bookie, latency) in &compared {
             let peers = compared.iter().filter(|(peer, _)| peer != bookie).map(|(_, latency)| *latency);
             let peers: Vec<Duration> = peers.collect();
             let slow = match lower_median(peers.iter().copied()) {
-                Some(usual) if peers.len() >= PEERS_MIN && *latency > self.threshold(usual) => Some(usual),
+                Some(typical_latency)
+                    if peers.len() >= PEERS_MIN && *latency > self.threshold(typical_latency) =>
+                {
+                    Some(typical_latency)
+                }
                 _ => None,
             };
             match slow {
-                Some(usual) => self.strike(now, bookie, *latency, usual, registered.len()),
+                Some(typical_latency) => {
+                    self.strike(now, bookie, *latency, typical_latency, registered.len())
+                }
                 None => self.clear(now, bookie),
             }
         }
@@ -170,7 +176,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
 
     /// Records the result of a probe. `latency` is `None` if the probe failed.
     pub fn on_probe(&mut self, now: Duration, bookie: &K, latency: Option<Duration>) {
-        let quick = latency.is_some_and(|latency| latency <= self.threshold(self.usual) / 2);
+        let quick = latency.is_some_and(|latency| latency <= self.threshold(self.typical_latency) / 2);
         let config = self.config;
         let Some(known) = self.bookies.get_mut(bookie) else { return };
         let needed = config.probes << known.relapses.min(RELAPSES_MAX);
@@ -206,20 +212,20 @@ impl<K: Ord + Clone> SlowBookies<K> {
         may
     }
 
-    fn threshold(&self, usual: Duration) -> Duration {
-        self.config.floor.max(usual * self.config.factor)
+    fn threshold(&self, typical_latency: Duration) -> Duration {
+        self.config.floor.max(typical_latency * self.config.factor)
     }
 
     fn strike(&mut self, now: Duration, bookie: &K, latency: Duration, peers: Duration, registered: usize) {
         let quarantined =
             self.bookies.values().filter(|known| matches!(known.state, State::Quarantined { .. })).count();
-        let room = quarantined < (registered / QUARANTINED_SHARE).max(1);
+        let has_capacity = quarantined < (registered / QUARANTINED_SHARE).max(1);
         let config = self.config;
         let fresh = || Bookie { state: State::Watched { strikes: 0 }, relapses: 0, judged_at: now };
         let known = self.bookies.entry(bookie.clone()).or_insert_with(fresh);
         let State::Watched { strikes } = &mut known.state else { return };
         *strikes = strikes.saturating_add(1);
-        if *strikes < config.windows || !room || now < self.next_verdict {
+        if *strikes < config.windows || !has_capacity || now < self.next_verdict {
             return;
         }
         known.state = State::Quarantined { good: 0, probe_at: now + config.probe_pause, probing: false };

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_has_answered_is_not_doubted_when_it_dies() {
+    fn a_timeout_does_not_override_an_earlier_response() {
         let mut bookie = Support::default();
         bookie.on_answer();
         bookie.on_silence(LATER);

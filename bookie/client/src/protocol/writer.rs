@@ -96,7 +96,7 @@ enum State {
         required: bool,
         /// Whether the set of available bookies changed after this ensemble change was requested. If so, a
         /// "no replacement" result may be stale, and the change is retried.
-        news: bool,
+        bookies_changed: bool,
     },
     Failed(WriterFailure),
 }
@@ -228,7 +228,7 @@ impl WriterMachine {
                 );
                 pending.acked.insert(slot);
                 pending.failed.remove(slot);
-                return self.complete();
+                return self.advance_confirmed();
             }
             if !pending.acked.contains(slot) {
                 pending.failed.insert(slot);
@@ -241,7 +241,7 @@ impl WriterMachine {
     /// Completes an ensemble change after the new bookies for the `changed` slots are stored in the metadata.
     /// Sends the pending entries to the new bookies.
     pub fn on_ensemble_changed(&mut self, changed: Slots) {
-        let State::Changing { failed, news, .. } = self.state else { return };
+        let State::Changing { failed, bookies_changed, .. } = self.state else { return };
         assert_eq!(
             failed.union(changed),
             failed,
@@ -260,24 +260,24 @@ impl WriterMachine {
                 self.actions.push_back(Action::Send { slot, entry: pending.entry.clone() });
             }
         }
-        self.let_go();
+        self.release_retained();
         self.out_of_reach = self.first_out_of_reach().is_some();
-        self.no_replacement = !news && failed.iter().any(|slot| !changed.contains(slot));
-        self.complete();
+        self.no_replacement = !bookies_changed && failed.iter().any(|slot| !changed.contains(slot));
+        self.advance_confirmed();
         self.consider_change();
     }
 
     /// Ends an ensemble change that replaced no bookie. The writer fails if the change was required, unless
     /// the set of bookies has changed in the meantime.
     pub fn on_no_replacement(&mut self) {
-        if let State::Changing { required, news, .. } = self.state {
-            if required && !news {
+        if let State::Changing { required, bookies_changed, .. } = self.state {
+            if required && !bookies_changed {
                 return self.fail(WriterFailure::OutOfReach);
             }
             self.state = State::Open;
-            self.let_go();
-            self.no_replacement = !news;
-            self.complete();
+            self.release_retained();
+            self.no_replacement = !bookies_changed;
+            self.advance_confirmed();
             self.consider_change();
         }
     }
@@ -285,8 +285,8 @@ impl WriterMachine {
     /// Notifies the writer that the set of available bookies has changed, so a replacement may now exist.
     pub fn on_bookies_changed(&mut self) {
         self.no_replacement = false;
-        if let State::Changing { news, .. } = &mut self.state {
-            *news = true;
+        if let State::Changing { bookies_changed, .. } = &mut self.state {
+            *bookies_changed = true;
         }
         self.consider_change();
     }
@@ -359,7 +359,7 @@ impl WriterMachine {
 
     /// Advances the last add confirmed, strictly in order, over the pending entries that have reached the ack
     /// quorum.
-    fn complete(&mut self) {
+    fn advance_confirmed(&mut self) {
         let leaving = match self.state {
             State::Open => Slots::NONE,
             State::Changing { failed, .. } => failed,
@@ -378,15 +378,15 @@ impl WriterMachine {
             self.confirmed_length = first.entry.length;
             self.retained += 1;
             if self.state == State::Open {
-                self.let_go();
+                self.release_retained();
             }
         }
     }
 
     /// Drops the confirmed entries that were retained for an ensemble change.
-    fn let_go(&mut self) {
-        for gone in self.pending.drain(..std::mem::take(&mut self.retained)) {
-            self.settled_length = gone.entry.length;
+    fn release_retained(&mut self) {
+        for released in self.pending.drain(..std::mem::take(&mut self.retained)) {
+            self.settled_length = released.entry.length;
         }
     }
 
@@ -407,7 +407,7 @@ impl WriterMachine {
             return;
         }
         let first_entry = self.confirmed.map_or(EntryId::ZERO, EntryId::next);
-        self.state = State::Changing { failed, required, news: false };
+        self.state = State::Changing { failed, required, bookies_changed: false };
         self.actions.push_back(Action::ChangeEnsemble { first_entry, failed, required });
     }
 
@@ -496,7 +496,7 @@ mod tests {
     /// Regression test: if a bookie registered during an ensemble change, the slot stayed unfilled or the
     /// writer failed, until the set of bookies changed again.
     #[test]
-    fn a_bookie_that_comes_while_a_replacement_is_looked_for_is_asked_for_next() {
+    fn a_bookie_that_registers_during_an_ensemble_change_triggers_another() {
         let asked = |machine: &mut WriterMachine| {
             let last = std::iter::from_fn(|| machine.poll_action()).last();
             matches!(last, Some(Action::ChangeEnsemble { .. }))
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn two_bookies_that_stay_go_on_while_the_third_is_replaced_and_its_heir_gets_what_they_confirmed() {
+    fn entries_confirmed_during_an_ensemble_change_are_sent_to_the_new_bookie() {
         let mut machine = machine();
         let first = append(&mut machine);
         machine.on_added(2, first, AddOutcome::Failed);
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_bookie_stored_that_is_to_be_replaced_confirms_nothing() {
+    fn an_ack_from_a_bookie_that_is_being_replaced_does_not_count() {
         let mut machine = machine();
         let (first, second) = (append(&mut machine), append(&mut machine));
         machine.on_added(2, first, AddOutcome::Stored);

@@ -15,6 +15,8 @@ use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use crate::compat::Found;
+
 /// The settings that determine when the auditor scans the ledgers.
 #[derive(Clone, Copy, Debug)]
 pub struct AuditSettings {
@@ -40,7 +42,7 @@ pub struct Audit {
 
 /// The result of an auditor's scan of all ledgers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct AuditResult {
     /// Every bookie that appears in an ensemble of any ledger.
     pub named: BTreeSet<BookieId>,
     /// Whether the scan marked a new ledger, or added a bookie to an existing mark.
@@ -61,9 +63,9 @@ pub struct AuditMachine {
     /// The missing bookies for which a scan found nothing new to mark. They trigger no further scan before
     /// the periodic one.
     audited: BTreeSet<BookieId>,
-    next_look: Duration,
+    next_scan: Duration,
     /// Number of consecutive scans that marked new ledgers. It determines the backoff.
-    newsworthy: u32,
+    scans_with_new_marks: u32,
     /// The earliest time of the follow-up scan for bookies that are in `seen` but not in `audited`.
     repeat_at: Duration,
     /// The earliest time at which a failed scan is retried.
@@ -81,8 +83,8 @@ impl AuditMachine {
             away: BTreeMap::new(),
             seen: BTreeSet::new(),
             audited: BTreeSet::new(),
-            next_look: now,
-            newsworthy: 0,
+            next_scan: now,
+            scans_with_new_marks: 0,
             repeat_at: now,
             not_before: now,
         }
@@ -123,7 +125,7 @@ impl AuditMachine {
             return None;
         }
         let missing = self.missing(now);
-        let is_due = now >= self.next_look
+        let is_due = now >= self.next_scan
             || missing.iter().any(|bookie| self.due(bookie).is_some_and(|at| now >= at));
         let fresh = missing.difference(&self.seen).cloned().collect();
         is_due.then_some(Audit { missing, fresh })
@@ -136,7 +138,7 @@ impl AuditMachine {
             .iter()
             .filter_map(|(bookie, since)| Some(self.due(bookie)?.max(*since + self.settings.delay)));
         let draining = self.draining.iter().filter_map(|bookie| self.due(bookie));
-        away.chain(draining).fold(self.next_look, Duration::min).max(self.not_before)
+        away.chain(draining).fold(self.next_scan, Duration::min).max(self.not_before)
     }
 
     /// Returns the earliest time at which a missing bookie triggers a scan, or `None` if it has been fully
@@ -149,23 +151,23 @@ impl AuditMachine {
     /// Records the result of a scan; `found` is `None` if the scan failed. A scan that marked new ledgers is
     /// repeated after a backoff, because writers and workers that were unaware of the loss may have added the
     /// same bookies to ledgers that were already scanned.
-    pub fn on_audited(&mut self, now: Duration, audit: &Audit, found: Option<Found>) {
-        let Some(Found { named, news }) = found else {
+    pub fn on_audited(&mut self, now: Duration, audit: &Audit, found: Option<AuditResult>) {
+        let Some(AuditResult { named, news }) = found else {
             self.not_before = now + self.settings.retry;
             return;
         };
-        self.next_look = now + self.settings.interval;
+        self.next_scan = now + self.settings.interval;
         self.seen.extend(audit.missing.iter().cloned());
         if !audit.fresh.is_empty() {
-            self.newsworthy = 0;
+            self.scans_with_new_marks = 0;
         }
         if news {
             // The backoff is needed because a draining bookie may keep receiving new ledgers.
-            let pause = self.settings.retry.saturating_mul(1 << self.newsworthy.min(16));
-            self.newsworthy += 1;
+            let pause = self.settings.retry.saturating_mul(1 << self.scans_with_new_marks.min(16));
+            self.scans_with_new_marks += 1;
             self.repeat_at = now + pause.min(self.settings.interval);
         } else {
-            self.newsworthy = 0;
+            self.scans_with_new_marks = 0;
             self.audited.extend(audit.missing.iter().cloned());
         }
         for bookie in named.difference(&self.registered) {
@@ -204,8 +206,8 @@ mod tests {
         names.split_whitespace().map(|name| BookieId::new(name).expect("an id")).collect()
     }
 
-    fn found(names: &str) -> Option<Found> {
-        Some(Found { named: ids(names), news: false })
+    fn found(names: &str) -> Option<AuditResult> {
+        Some(AuditResult { named: ids(names), news: false })
     }
 
     /// Returns an auditor at time 0 for which the given bookies are registered and used by ledgers.
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bookie_is_lost_once_it_has_been_away_for_the_delay() {
+    fn a_bookie_is_lost_once_it_has_been_unavailable_for_the_delay() {
         let mut machine = settled("a b c");
         machine.on_registered(at(10), ids("a c"));
         assert_eq!((machine.poll(at(309)), machine.next_wake()), (None, at(310)));
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_never_seen_is_lost_when_ledgers_name_it() {
+    fn a_bookie_that_never_registered_is_lost_if_ledgers_use_it() {
         let mut machine = settled("a b");
         machine.on_registered(at(1), ids("a b c"));
         let census = machine.poll(INTERVAL).expect("the periodic scan is due");
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_no_ledger_names_is_forgotten() {
+    fn a_bookie_that_no_ledger_uses_is_forgotten() {
         let mut machine = settled("a b");
         machine.on_registered(at(10), ids("a"));
         let audit = machine.poll(at(310)).expect("lost");
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_look_is_repeated_and_marks_nobody_as_looked_for() {
+    fn a_failed_scan_is_retried_and_audits_no_bookie() {
         let mut machine = settled("a b");
         machine.on_registered(at(10), ids("a"));
         let audit = machine.poll(at(310)).expect("lost");
@@ -274,16 +276,16 @@ mod tests {
     }
 
     #[test]
-    fn a_look_that_marked_ledgers_is_repeated_until_one_finds_no_more() {
+    fn a_scan_that_marked_ledgers_is_repeated_until_one_marks_none() {
         let mut machine = settled("a b");
         machine.on_registered(at(10), ids("a"));
         let audit = machine.poll(at(310)).expect("lost");
-        machine.on_audited(at(311), &audit, Some(Found { named: ids("a b"), news: true }));
+        machine.on_audited(at(311), &audit, Some(AuditResult { named: ids("a b"), news: true }));
         assert_eq!((machine.poll(at(312)), machine.next_wake()), (None, at(316)));
         assert_eq!((&audit.missing, &audit.fresh), (&ids("b"), &ids("b")));
         let again = machine.poll(at(316)).expect("the follow-up scan is due");
         assert_eq!((&again.missing, &again.fresh), (&ids("b"), &ids("")));
-        machine.on_audited(at(317), &again, Some(Found { named: ids("a b"), news: true }));
+        machine.on_audited(at(317), &again, Some(AuditResult { named: ids("a b"), news: true }));
         assert_eq!(machine.next_wake(), at(327), "the backoff doubles each time");
         let mut other = machine.clone();
         other.on_draining(ids("a"));
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bookie_to_be_emptied_is_looked_for_at_once_although_it_is_there() {
+    fn a_draining_bookie_is_audited_immediately_although_it_is_registered() {
         let mut machine = settled("a b");
         machine.on_draining(ids("b"));
         assert_eq!(machine.next_wake(), at(0));

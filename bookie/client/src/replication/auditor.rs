@@ -4,12 +4,12 @@
 //! It uses the same etcd election key as Apache's auditors, so a mixed cluster also has one auditor. Two
 //! concurrent auditors would be harmless, because marks are merged.
 
-use super::audit::{Audit, AuditMachine, AuditSettings, Found};
+use super::audit::{Audit, AuditMachine, AuditResult, AuditSettings};
 use super::drain;
 use super::metrics::Metrics;
 use super::queue::Queue;
 use super::session::Session;
-use super::walk::Walk;
+use super::walk::LedgerScan;
 use crate::client::Client;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata};
@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum interval at which a process that is not the auditor retries the election.
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(30);
+const ELECTION_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum interval at which the auditor checks bookie registrations, drain requests and cluster settings.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before a retry after a metadata store error.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A candidate for the auditor role. While elected, it marks the ledgers of lost or draining bookies as
 /// under-replicated.
@@ -43,7 +43,7 @@ impl Auditor {
         loop {
             let mut watch = self.store().watch(&leader_path());
             let lease = self.session.lease().await;
-            match self.stand(lease).await {
+            match self.campaign(lease).await {
                 Ok(true) => {
                     tracing::info!(bookie = %self.me, "this bookie was elected as the auditor");
                     self.metrics.is_auditor.set(1);
@@ -58,12 +58,12 @@ impl Auditor {
                 Ok(false) => {
                     tokio::select! {
                         _ = watch.next() => {}
-                        () = self.sleep(FOLLOW_INTERVAL) => {}
+                        () = self.sleep(ELECTION_INTERVAL) => {}
                     }
                 }
                 Err(error) => {
                     tracing::warn!(%error, "could not take part in the auditor election; retrying");
-                    self.sleep(RETRY).await;
+                    self.sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -82,7 +82,7 @@ impl Auditor {
     }
 
     /// Tries to acquire the election key, and returns whether this process is now the auditor.
-    async fn stand(&self, lease: LeaseId) -> Result<bool, MetadataError> {
+    async fn campaign(&self, lease: LeaseId) -> Result<bool, MetadataError> {
         let (key, name) = (leader_path(), format!("\"{}\"", self.me));
         match self.store().put_ephemeral(&key, name.clone().into(), Expect::Missing, lease).await {
             Ok(_) => return Ok(true),
@@ -112,7 +112,7 @@ impl Auditor {
     async fn audit(&self) {
         let mut machine = AuditMachine::new(self.now(), self.settings);
         let directory = self.client.directory().clone();
-        let mut wishes = self.store().watch(layout::DRAINING);
+        let mut drain_requests = self.store().watch(layout::DRAINING);
         loop {
             let bookies = directory.now();
             let before = machine.away();
@@ -121,49 +121,51 @@ impl Auditor {
             machine.on_registered(self.now(), registered);
             self.metrics.audits_delayed.add(machine.away().saturating_sub(before) as u64);
             let wait = match self.step(&mut machine).await {
-                Ok(Stepped::Looked) => machine.next_wake().saturating_sub(self.now()).min(LOOK_INTERVAL),
-                Ok(Stepped::Disabled) => LOOK_INTERVAL,
+                Ok(StepOutcome::Completed) => {
+                    machine.next_wake().saturating_sub(self.now()).min(CHECK_INTERVAL)
+                }
+                Ok(StepOutcome::Disabled) => CHECK_INTERVAL,
                 Err(error) => {
                     tracing::warn!(%error, "could not audit the ledgers; retrying");
-                    RETRY
+                    RETRY_DELAY
                 }
             };
             tokio::select! {
                 () = directory.changed_from(&bookies) => {}
-                event = wishes.next() => if event.is_none() { return },
+                event = drain_requests.next() => if event.is_none() { return },
                 () = self.sleep(wait) => {}
             }
         }
     }
 
-    async fn step(&self, machine: &mut AuditMachine) -> Result<Stepped, MetadataError> {
+    async fn step(&self, machine: &mut AuditMachine) -> Result<StepOutcome, MetadataError> {
         machine.on_delay(self.queue.delay().await?.unwrap_or(self.settings.delay));
         machine.on_draining(drain::draining(self.store()).await?);
         self.metrics.under_replicated.set(self.queue.all().await?.len() as u64);
         if self.queue.is_disabled().await? {
-            return Ok(Stepped::Disabled);
+            return Ok(StepOutcome::Disabled);
         }
-        let Some(audit) = machine.poll(self.now()) else { return Ok(Stepped::Looked) };
+        let Some(audit) = machine.poll(self.now()) else { return Ok(StepOutcome::Completed) };
         if !audit.missing.is_empty() {
             tracing::warn!(bookies = ?audit.missing, "bookies are lost or being drained; marking their ledgers as under-replicated");
         }
-        let looked = self.look(&audit).await;
+        let scanned = self.scan_ledgers(&audit).await;
         self.metrics.audits.add(1);
-        self.metrics.audits_failed.add(u64::from(looked.is_err()));
-        let (found, failed) = match looked {
+        self.metrics.audits_failed.add(u64::from(scanned.is_err()));
+        let (found, failed) = match scanned {
             Ok(found) => (Some(found), None),
             Err(error) => (None, Some(error)),
         };
         machine.on_audited(self.now(), &audit, found);
         match failed {
-            None => Ok(Stepped::Looked),
+            None => Ok(StepOutcome::Completed),
             Some(error) => Err(error),
         }
     }
 
     /// Scans all ledgers, and marks those that use a missing bookie as under-replicated.
-    async fn look(&self, audit: &Audit) -> Result<Found, MetadataError> {
-        let mut walk = Walk::new(self.store().clone(), self.client.env().clock.clone());
+    async fn scan_ledgers(&self, audit: &Audit) -> Result<AuditResult, MetadataError> {
+        let mut walk = LedgerScan::new(self.store().clone(), self.client.env().clock.clone());
         let (mut named, mut news, mut unreadable) = (BTreeSet::new(), false, 0);
         while let Some(page) = walk.next(&mut unreadable).await? {
             self.metrics.ledgers_checked.add(page.len() as u64);
@@ -187,14 +189,14 @@ impl Auditor {
             }
         }
         self.metrics.ledgers_unreadable_record.add(unreadable);
-        Ok(Found { named, news })
+        Ok(AuditResult { named, news })
     }
 }
 
 /// The outcome of one iteration of the auditor's loop.
-enum Stepped {
+enum StepOutcome {
     /// The scan that was due, if any, has been completed.
-    Looked,
+    Completed,
     /// An operator has disabled re-replication, so no scan was run.
     Disabled,
 }

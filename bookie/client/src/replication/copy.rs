@@ -39,7 +39,7 @@ pub(crate) enum CopyError {
     },
     /// The target bookie did not store an entry.
     #[error("bookie {bookie} did not store entry {entry}: {outcome:?}")]
-    NotTaken {
+    NotStored {
         /// The target bookie.
         bookie: BookieId,
         /// The entry that was not stored.
@@ -61,7 +61,7 @@ pub(crate) enum Source {
 
 /// A copier for the entries of one ledger. Its metadata must be at least as recent as the metadata that was
 /// used to decide what to copy.
-pub(crate) struct Copying<'a> {
+pub(crate) struct EntryCopier<'a> {
     pub(crate) client: &'a Client,
     pub(crate) metrics: &'a Metrics,
     pub(crate) limiter: &'a Mutex<RateLimiter>,
@@ -73,7 +73,7 @@ pub(crate) struct Copying<'a> {
     average_bytes: u64,
 }
 
-impl<'a> Copying<'a> {
+impl<'a> EntryCopier<'a> {
     pub(crate) fn new(
         client: &'a Client,
         metrics: &'a Metrics,
@@ -141,7 +141,7 @@ impl<'a> Copying<'a> {
         let mut reasons = String::new();
         for bookie in sources {
             let connection = self.client.pool().get(bookie);
-            let said = match connection.read(self.ledger, Some(entry), Flags::NONE, None).await {
+            let failure = match connection.read(self.ledger, Some(entry), Flags::NONE, None).await {
                 Some((Code::Ok, Some(body))) => {
                     match self.digest.open(body.clone(), self.ledger, Some(entry)) {
                         Ok((_, payload)) => {
@@ -156,7 +156,7 @@ impl<'a> Copying<'a> {
                 Some((code, _)) => format!("{code:?}"),
                 None => "no response".to_owned(),
             };
-            reasons.push_str(&format!("{bookie}: {said}; "));
+            reasons.push_str(&format!("{bookie}: {failure}; "));
         }
         self.metrics.entries_unreadable.add(1);
         Err(CopyError::Unreadable { entry, reason: reasons.trim_end_matches("; ").to_owned() })
@@ -173,7 +173,7 @@ impl<'a> Copying<'a> {
             connection.add(Add { ledger: self.ledger, entry, head: packet.freeze(), payload, reply });
         }
         drop(sender);
-        let mut refused = None;
+        let mut first_error = None;
         while let Some(answer) = done.recv().await {
             match answer.outcome {
                 AddOutcome::Stored => {
@@ -181,7 +181,7 @@ impl<'a> Copying<'a> {
                     self.metrics.entries_written.add(1);
                 }
                 outcome => {
-                    refused.get_or_insert(CopyError::NotTaken {
+                    first_error.get_or_insert(CopyError::NotStored {
                         bookie: to.clone(),
                         entry: answer.entry,
                         outcome,
@@ -189,7 +189,7 @@ impl<'a> Copying<'a> {
                 }
             }
         }
-        match refused {
+        match first_error {
             Some(error) => Err(error),
             None => {
                 assert_eq!(left, 0, "a copy may succeed only if the target stored every entry");

@@ -4,7 +4,7 @@
 //! The ledger's metadata does not change, and the ledger may be open. This is safe because the bookie stored
 //! the entry before, and a replica with a valid digest is identical to it.
 
-use super::copy::{CopyError, Copying};
+use super::copy::{CopyError, EntryCopier};
 use super::metrics::Metrics;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between checks for corrupt entries.
-const INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of failed repairs in one round, which also bounds the warnings that a round logs.
 const FAILURES_MAX: usize = 20;
@@ -39,11 +39,11 @@ impl DamageRepair {
     /// Repairs corrupt entries periodically until cancelled.
     pub(crate) async fn run(&self) {
         // This set is bounded by the bookie's list of corrupt entries.
-        let mut mended = HashSet::new();
+        let mut repaired = HashSet::new();
         loop {
             let damaged: HashSet<_> = (self.damaged)().into_iter().collect();
-            mended.retain(|entry| damaged.contains(entry));
-            let mut left: Vec<_> = damaged.into_iter().filter(|entry| !mended.contains(entry)).collect();
+            repaired.retain(|entry| damaged.contains(entry));
+            let mut left: Vec<_> = damaged.into_iter().filter(|entry| !repaired.contains(entry)).collect();
             // The order is random, so that entries without a valid replica do not block the others.
             self.client.env().random.shuffle(&mut left);
             let mut failures = 0;
@@ -51,19 +51,19 @@ impl DamageRepair {
                 if failures == FAILURES_MAX {
                     break;
                 }
-                match self.mend(ledger, entry).await {
-                    Ok(()) => drop(mended.insert((ledger, entry, copy))),
+                match self.repair(ledger, entry).await {
+                    Ok(()) => drop(repaired.insert((ledger, entry, copy))),
                     Err(error) => {
                         failures += 1;
                         tracing::warn!(%ledger, %entry, %error, "could not repair a corrupt entry from another replica; retrying later");
                     }
                 }
             }
-            self.client.env().clock.sleep(INTERVAL).await;
+            self.client.env().clock.sleep(CHECK_INTERVAL).await;
         }
     }
 
-    async fn mend(&self, ledger: LedgerId, entry: EntryId) -> Result<(), DamageRepairError> {
+    async fn repair(&self, ledger: LedgerId, entry: EntryId) -> Result<(), DamageRepairError> {
         let record = match self.client.metadata(ledger).await {
             Ok(record) => record,
             Err(LedgerError::NoSuchLedger(_)) => return Ok(()),
@@ -74,9 +74,9 @@ impl DamageRepair {
         if !quorum.write_set(entry).any(|slot| ensemble[slot] == self.me) {
             return Ok(());
         }
-        let copying = Copying::new(&self.client, &self.metrics, &self.limiter, ledger, quorum, &record);
-        copying.copy(std::iter::once(entry), ensemble, &[], &self.me).await?;
-        self.metrics.entries_mended.add(1);
+        let copier = EntryCopier::new(&self.client, &self.metrics, &self.limiter, ledger, quorum, &record);
+        copier.copy(std::iter::once(entry), ensemble, &[], &self.me).await?;
+        self.metrics.entries_repaired.add(1);
         tracing::info!(%ledger, %entry, "repaired a corrupt entry from another replica");
         Ok(())
     }

@@ -3,7 +3,7 @@
 
 use super::names::{self, NameError, UnknownBookie};
 use super::readmission;
-use super::walk::Walk;
+use super::walk::LedgerScan;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
@@ -68,7 +68,7 @@ pub async fn progress(
     clock: &SharedClock,
     bookie: &BookieId,
 ) -> Result<Progress, MetadataError> {
-    let mut walk = Walk::new(store.clone(), clock.clone());
+    let mut walk = LedgerScan::new(store.clone(), clock.clone());
     let mut progress = Progress::default();
     while let Some(page) = walk.next(&mut progress.unreadable).await? {
         for (ledger, record) in page {

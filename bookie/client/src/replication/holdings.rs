@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_slot_lacks_is_told_by_its_share_of_the_entries() {
+    fn only_entries_in_the_slots_write_sets_count_as_missing() {
         let quorum = Quorum::new(3, 2, 2).expect("valid");
         // Slot 0 should store entries 0, 2, 3, 5, 6, 8 and 9.
         let holdings = Holdings::decode(encoded(&[(2, 5, 2, 3)])).expect("a list");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_senseless_list_is_no_empty_list() {
+    fn a_malformed_list_is_an_error_not_an_empty_list() {
         for groups in [
             &[(5, 4, 1, 1)][..],
             &[(-1, -1, 1, 0)],

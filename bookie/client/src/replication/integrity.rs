@@ -7,10 +7,10 @@
 
 use super::holdings::Holdings;
 use super::metrics::Metrics;
-use super::plan::{Standing, plan};
+use super::plan::{BookieStatus, plan};
 use super::queue::Queue;
-use super::share::Share;
-use super::walk::Walk;
+use super::share::WorkShare;
+use super::walk::LedgerScan;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use crate::info;
@@ -24,18 +24,18 @@ use std::time::Duration;
 
 /// Delay before missing entries are checked again. It is longer than a writer's timeout for a bookie's
 /// response.
-const SETTLE: Duration = Duration::from_secs(15);
+const RECHECK_DELAY: Duration = Duration::from_secs(15);
 /// Delay between the checks of two ledgers, which limits the rate to 50 ledgers per second.
-const PAUSE: Duration = Duration::from_millis(20);
+const LEDGER_DELAY: Duration = Duration::from_millis(20);
 /// Maximum random delay before the first integrity check, so that bookies that start together do not check
 /// together.
-const FIRST_MAX: Duration = Duration::from_secs(300);
+const FIRST_CHECK_DELAY_MAX: Duration = Duration::from_secs(300);
 /// Initial backoff after an integrity check that failed or skipped some ledgers. It doubles with each retry.
-const RETRY: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_secs(60);
 
 /// The task that periodically checks whether this bookie stores all the entries that the ledger metadata
 /// assigns to it.
-pub(crate) struct Integrity {
+pub(crate) struct IntegrityCheck {
     pub(crate) client: Client,
     pub(crate) queue: Queue,
     pub(crate) me: BookieId,
@@ -44,25 +44,25 @@ pub(crate) struct Integrity {
     pub(crate) interval: Duration,
 }
 
-impl Integrity {
+impl IntegrityCheck {
     /// Runs integrity checks until cancelled. The first check runs soon after startup, because a bookie
     /// misses entries even during an outage that is too short for it to count as lost.
     pub(crate) async fn run(&self) {
         let env = self.client.env();
-        let first = u64::try_from(self.interval.min(FIRST_MAX).as_millis()).unwrap_or(u64::MAX);
+        let first = u64::try_from(self.interval.min(FIRST_CHECK_DELAY_MAX).as_millis()).unwrap_or(u64::MAX);
         let mut wait = Duration::from_millis(env.random.below(first));
-        let mut retry = RETRY;
+        let mut retry = BACKOFF_MIN;
         loop {
             env.clock.sleep(wait).await;
-            let is_whole = match self.check().await {
+            let is_complete = match self.check().await {
                 Ok(untold) => untold == 0,
                 Err(error) => {
                     tracing::warn!(%error, "could not finish the integrity check; retrying after a backoff");
                     false
                 }
             };
-            (wait, retry) = match is_whole {
-                true => (self.interval, RETRY),
+            (wait, retry) = match is_complete {
+                true => (self.interval, BACKOFF_MIN),
                 false => (retry.min(self.interval), retry.saturating_mul(2)),
             };
         }
@@ -72,29 +72,29 @@ impl Integrity {
     /// ledgers that could not be checked.
     async fn check(&self) -> Result<u64, MetadataError> {
         let clock = &self.client.env().clock;
-        let share = Share::of(&self.me, &self.client.directory().now());
-        let mut walk = Walk::new(self.client.metadata_store().clone(), clock.clone()).within(share);
+        let share = WorkShare::of(&self.me, &self.client.directory().now());
+        let mut walk = LedgerScan::new(self.client.metadata_store().clone(), clock.clone()).within(share);
         let (mut unreadable, mut checked, mut lacking, mut untold) = (0, 0_u64, 0_u64, 0_u64);
         while let Some(page) = walk.next(&mut unreadable).await? {
-            let mut doubtful = Vec::new();
+            let mut to_recheck = Vec::new();
             for (ledger, record) in page {
                 if !record.segments.values().any(|ensemble| ensemble.contains(&self.me)) {
                     continue;
                 }
                 checked += 1;
                 self.metrics.integrity_ledgers_checked.add(1);
-                match self.lacks(ledger, &record).await {
-                    Some(true) => doubtful.push(ledger),
+                match self.is_missing_entries(ledger, &record).await {
+                    Some(true) => to_recheck.push(ledger),
                     Some(false) => {}
                     None => untold += 1,
                 }
-                clock.sleep(PAUSE).await;
+                clock.sleep(LEDGER_DELAY).await;
             }
-            if doubtful.is_empty() {
+            if to_recheck.is_empty() {
                 continue;
             }
-            clock.sleep(SETTLE).await;
-            for ledger in doubtful {
+            clock.sleep(RECHECK_DELAY).await;
+            for ledger in to_recheck {
                 let record = match self.client.metadata(ledger).await {
                     Ok(record) => record,
                     Err(LedgerError::NoSuchLedger(_)) => continue,
@@ -103,11 +103,11 @@ impl Integrity {
                         continue;
                     }
                 };
-                let lacks = self.lacks(ledger, &record).await;
-                untold += u64::from(lacks.is_none());
-                if lacks == Some(true) {
+                let is_missing_entries = self.is_missing_entries(ledger, &record).await;
+                untold += u64::from(is_missing_entries.is_none());
+                if is_missing_entries == Some(true) {
                     lacking += 1;
-                    self.metrics.integrity_ledgers_lacking.add(1);
+                    self.metrics.integrity_ledgers_incomplete.add(1);
                     tracing::warn!(%ledger, bookie = %self.me, "this bookie is missing entries of a ledger; marking the ledger as under-replicated");
                     let me = BTreeSet::from([self.me.clone()]);
                     self.queue.mark(ledger, &me, true, clock.unix_ms()).await?;
@@ -120,7 +120,7 @@ impl Integrity {
 
     /// Returns whether this bookie is missing an entry of a completed segment, or `None` if that cannot be
     /// determined now.
-    async fn lacks(&self, ledger: LedgerId, record: &LedgerMetadata) -> Option<bool> {
+    async fn is_missing_entries(&self, ledger: LedgerId, record: &LedgerMetadata) -> Option<bool> {
         let quorum = quorum_of(ledger, record).ok()?;
         let bookies = self.client.directory().now();
         let address = bookies.info(&self.me)?.address();
@@ -133,8 +133,8 @@ impl Integrity {
             }
         };
         let mine = |bookie: &BookieId| match *bookie == self.me {
-            true => Standing::Suspect,
-            false => Standing::Sound,
+            true => BookieStatus::Suspect,
+            false => BookieStatus::Sound,
         };
         Some(plan(record, mine).fragments.iter().filter(|fragment| !fragment.unsettled).any(|fragment| {
             fragment.last.is_some_and(|last| {

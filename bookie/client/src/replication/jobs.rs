@@ -8,20 +8,20 @@ use magnetar_proto_base::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Initial backoff after a failed repair. It doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Initial backoff after a failed repair. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed repair.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// The retry schedule for under-replicated ledgers. Its size is bounded by the number of marked ledgers,
 /// provided that [`retain`](Self::retain) is called.
 #[derive(Debug, Default)]
 pub struct Jobs {
-    waiting: BTreeMap<LedgerId, Waiting>,
+    waiting: BTreeMap<LedgerId, RetryState>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct RetryState {
     not_before: Duration,
     failures: u32,
     /// The end of the grace period in which an open ledger's writer may replace the lost bookie itself. After
@@ -73,7 +73,7 @@ impl Jobs {
     /// Records a failed repair of the ledger, and returns the backoff before the next attempt.
     pub fn failed(&mut self, now: Duration, ledger: LedgerId, reason: String) -> Duration {
         let waiting = self.waiting.entry(ledger).or_default();
-        let pause = PAUSE_MIN.saturating_mul(1 << waiting.failures.min(16)).min(PAUSE_MAX);
+        let pause = BACKOFF_MIN.saturating_mul(1 << waiting.failures.min(16)).min(BACKOFF_MAX);
         waiting.failures += 1;
         waiting.not_before = now + pause;
         waiting.reason = reason;
@@ -106,8 +106,8 @@ impl Jobs {
 
     /// Returns the ledgers whose repair has failed or is postponed, each with the reason.
     pub fn reasons(&self) -> impl Iterator<Item = (LedgerId, &str)> {
-        let told = self.waiting.iter().filter(|(_, waiting)| !waiting.reason.is_empty());
-        told.map(|(ledger, waiting)| (*ledger, waiting.reason.as_str()))
+        let with_reason = self.waiting.iter().filter(|(_, waiting)| !waiting.reason.is_empty());
+        with_reason.map(|(ledger, waiting)| (*ledger, waiting.reason.as_str()))
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_marked_any_more_is_forgotten() {
+    fn an_unmarked_ledger_is_removed_from_the_schedule() {
         let mut jobs = Jobs::default();
         jobs.failed(at(0), LEDGER, "x".into());
         jobs.failed(at(0), LedgerId(8), "y".into());

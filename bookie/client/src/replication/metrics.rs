@@ -36,7 +36,7 @@ pub struct Metrics {
     pub(crate) ledgers_checked: Count,
     pub(crate) ledgers_unreadable_record: Count,
     pub(crate) integrity_ledgers_checked: Count,
-    pub(crate) integrity_ledgers_lacking: Count,
+    pub(crate) integrity_ledgers_incomplete: Count,
     pub(crate) rereplicated: Count,
     pub(crate) rereplication_failed: Count,
     pub(crate) ledgers_replicated: Count,
@@ -47,7 +47,7 @@ pub struct Metrics {
     pub(crate) bytes_written: Count,
     pub(crate) entries_unreadable: Count,
     pub(crate) deferred: Count,
-    pub(crate) entries_mended: Count,
+    pub(crate) entries_repaired: Count,
     pub(crate) waiting: Count,
 }
 
@@ -107,7 +107,7 @@ impl Metrics {
             (
                 "bookie_integrity_LEDGERS_LACKING",
                 "Ledgers for which the integrity check found entries missing on this bookie",
-                &self.integrity_ledgers_lacking,
+                &self.integrity_ledgers_incomplete,
             ),
             (
                 "replication_worker_NUM_FULL_OR_PARTIAL_LEDGERS_REPLICATED",
@@ -135,7 +135,7 @@ impl Metrics {
             (
                 "bookie_integrity_ENTRIES_MENDED",
                 "Corrupt entries on this bookie that were repaired from another replica",
-                &self.entries_mended,
+                &self.entries_repaired,
             ),
             (
                 "replication_worker_NUM_DEFER_LEDGER_LOCK_RELEASE_OF_FAILED_LEDGER",
@@ -144,12 +144,12 @@ impl Metrics {
             ),
         ];
         let mut text = String::new();
-        let mut tell = |kind: &str, name: &str, help: &str, value: &Count| {
+        let mut write_metric = |kind: &str, name: &str, help: &str, value: &Count| {
             write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", value.get())
                 .expect("writing to a String cannot fail");
         };
-        gauges.iter().for_each(|(name, help, value)| tell("gauge", name, help, value));
-        counters.iter().for_each(|(name, help, value)| tell("counter", name, help, value));
+        gauges.iter().for_each(|(name, help, value)| write_metric("gauge", name, help, value));
+        counters.iter().for_each(|(name, help, value)| write_metric("counter", name, help, value));
         let name = "replication_worker_rereplicate";
         let outcomes = [("true", &self.rereplicated), ("false", &self.rereplication_failed)];
         write!(text, "# HELP {name} Attempts to re-replicate a ledger, by outcome\n# TYPE {name} summary\n")
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_figure_is_told_with_its_kind() {
+    fn every_metric_is_rendered_with_its_type() {
         let metrics = Metrics::default();
         metrics.entries_written.add(7);
         metrics.rereplication_failed.add(1);

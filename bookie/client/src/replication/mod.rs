@@ -38,7 +38,7 @@ pub use crate::compat::pace;
 use self::audit::AuditSettings;
 use self::auditor::Auditor;
 use self::damaged_entries::DamageRepair;
-use self::integrity::Integrity;
+use self::integrity::IntegrityCheck;
 use self::queue::Queue;
 use self::session::Session;
 use self::worker::Worker;
@@ -55,12 +55,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Delay before a retry after a metadata store error.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The burst size of the copy throttle, as time at the configured rate. It lets one window of entries be
 /// copied without a delay.
 const COPY_BURST: Duration = Duration::from_millis(250);
 /// Maximum interval between checks for a request to drain this bookie, in case a watch event is missed.
-const WISH_INTERVAL: Duration = Duration::from_secs(30);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The settings for re-replication.
 #[derive(Clone, Debug)]
@@ -139,7 +139,7 @@ impl AutoRecovery {
             settings: AuditSettings {
                 delay: settings.lost_bookie_delay,
                 interval: settings.audit_interval,
-                retry: RETRY,
+                retry: RETRY_DELAY,
             },
         };
         let mut worker = Worker::new(&client, queue.clone(), me.clone(), metrics.clone(), &settings);
@@ -161,11 +161,11 @@ impl AutoRecovery {
             }
             worker.session.end().await;
         });
-        let (wish, draining) = watch::channel(false);
+        let (drain_requested, draining) = watch::channel(false);
         let (watching, bookie, stopped) = (client.clone(), me.clone(), stop.clone());
         tasks.spawn(async move {
             tokio::select! {
-                () = follow_wish(&watching, &bookie, &wish) => {}
+                () = watch_drain_request(&watching, &bookie, &drain_requested) => {}
                 () = stopped.given() => {}
             }
         });
@@ -185,7 +185,7 @@ impl AutoRecovery {
         });
         if !settings.integrity_interval.is_zero() {
             let (interval, metrics) = (settings.integrity_interval, metrics.clone());
-            let integrity = Integrity { client, queue, me, metrics, interval };
+            let integrity = IntegrityCheck { client, queue, me, metrics, interval };
             let stopped = stop.clone();
             tasks.spawn(async move {
                 tokio::select! {
@@ -217,13 +217,13 @@ impl AutoRecovery {
 
 /// Watches for a request to drain this bookie, and publishes whether one exists. After a read error, the
 /// previous value stays in effect.
-async fn follow_wish(client: &Client, me: &BookieId, wish: &watch::Sender<bool>) {
+async fn watch_drain_request(client: &Client, me: &BookieId, drain_requested: &watch::Sender<bool>) {
     let (store, clock, key) = (client.metadata_store(), &client.env().clock, layout::draining(me));
     loop {
         let mut watch = store.watch(&key);
         loop {
             match store.get(&key).await {
-                Ok(value) => drop(wish.send_replace(value.is_some())),
+                Ok(value) => drop(drain_requested.send_replace(value.is_some())),
                 Err(error) => {
                     tracing::debug!(%error, "could not read whether this bookie is being drained; keeping the previous state and \
                      retrying")
@@ -231,9 +231,9 @@ async fn follow_wish(client: &Client, me: &BookieId, wish: &watch::Sender<bool>)
             }
             tokio::select! {
                 event = watch.next() => if event.is_none() { break },
-                () = clock.sleep(WISH_INTERVAL) => {}
+                () = clock.sleep(DRAIN_CHECK_INTERVAL) => {}
             }
         }
-        clock.sleep(RETRY).await;
+        clock.sleep(RETRY_DELAY).await;
     }
 }

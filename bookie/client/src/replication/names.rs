@@ -6,7 +6,7 @@ use magnetar_proto_bookkeeper::BookieId;
 use std::fmt;
 
 /// Maximum number of known bookie ids that the error message lists.
-const TOLD_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 /// The error when the cluster has no bookie with the given id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,12 +22,12 @@ impl fmt::Display for UnknownBookie {
         write!(f, "bookie {} does not exist in this cluster", self.bookie)?;
         match self.known.len() {
             0 => write!(f, "; the metadata store lists no bookies"),
-            count if count > TOLD_MAX => {
+            count if count > LISTED_MAX => {
                 write!(
                     f,
                     "; known bookies: {} and {} more",
-                    self.known[..TOLD_MAX].join(", "),
-                    count - TOLD_MAX
+                    self.known[..LISTED_MAX].join(", "),
+                    count - LISTED_MAX
                 )
             }
             _ => write!(f, "; known bookies: {}", self.known.join(", ")),
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_known_is_told_and_many_are_counted() {
+    fn the_error_lists_known_bookies_up_to_a_limit() {
         let unknown = |known: Vec<String>| {
             UnknownBookie { bookie: BookieId::new("b").expect("an id"), known }.to_string()
         };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between checks of whether any ledger is still marked as under-replicated.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs a replication worker as the bookie `me` until no ledger is marked as under-replicated. Returns false
 /// if no ledger was marked to begin with. The call can be cancelled and repeated safely.
@@ -24,7 +24,7 @@ pub async fn copy_marked(client: &Client, me: BookieId, settings: &Settings) -> 
     let done = async {
         // A metadata error is treated as "not finished", so the check is retried.
         while !queue.all().await.is_ok_and(|marked| marked.is_empty()) {
-            client.env().clock.sleep(LOOK_INTERVAL).await;
+            client.env().clock.sleep(CHECK_INTERVAL).await;
         }
     };
     tokio::select! {

@@ -7,10 +7,12 @@ use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
+pub use crate::compat::Standing;
+
 /// The status of a bookie for re-replication: whether it has, and can keep, the replicas that the metadata
 /// assigns to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum BookieStatus {
     /// The bookie is assumed to have all its replicas.
     Sound,
     /// The bookie is running but may be missing replicas, so its entries must be listed.
@@ -21,7 +23,7 @@ pub enum Standing {
     Gone,
 }
 
-impl Standing {
+impl BookieStatus {
     /// Classifies a bookie. A bookie that is neither draining nor listed in the ledger's under-replication
     /// mark is `Sound`, even if it is briefly unavailable.
     pub fn of(serves: bool, is_draining: bool, is_suspect: bool) -> Self {
@@ -45,8 +47,8 @@ pub struct Fragment {
     pub slot: usize,
     /// The bookie that the metadata lists in this slot.
     pub bookie: BookieId,
-    /// The status of the bookie, which is never [`Standing::Sound`].
-    pub standing: Standing,
+    /// The status of the bookie, which is never [`BookieStatus::Sound`].
+    pub standing: BookieStatus,
     /// Whether entries may still be added to the segment. If so, only entries up to the last add confirmed
     /// can be checked, and the metadata must not be changed.
     pub unsettled: bool,
@@ -70,7 +72,7 @@ impl Plan {
 }
 
 /// Builds the repair plan for a ledger. `standing` returns the status of each bookie.
-pub fn plan(record: &LedgerMetadata, standing: impl Fn(&BookieId) -> Standing) -> Plan {
+pub fn plan(record: &LedgerMetadata, standing: impl Fn(&BookieId) -> BookieStatus) -> Plan {
     let mut plan = Plan::default();
     let mut segments = record.segments.iter().peekable();
     while let Some((first, ensemble)) = segments.next() {
@@ -83,16 +85,18 @@ pub fn plan(record: &LedgerMetadata, standing: impl Fn(&BookieId) -> Standing) -
         for (slot, bookie) in ensemble.iter().enumerate() {
             let standing = standing(bookie);
             match standing {
-                Standing::Sound => continue,
-                Standing::Leaving | Standing::Gone if !settled => plan.abandoned = true,
-                Standing::Suspect | Standing::Leaving | Standing::Gone => plan.fragments.push(Fragment {
-                    segment: *first,
-                    last,
-                    slot,
-                    bookie: bookie.clone(),
-                    standing,
-                    unsettled: !settled,
-                }),
+                BookieStatus::Sound => continue,
+                BookieStatus::Leaving | BookieStatus::Gone if !settled => plan.abandoned = true,
+                BookieStatus::Suspect | BookieStatus::Leaving | BookieStatus::Gone => {
+                    plan.fragments.push(Fragment {
+                        segment: *first,
+                        last,
+                        slot,
+                        bookie: bookie.clone(),
+                        standing,
+                        unsettled: !settled,
+                    })
+                }
             }
         }
     }
@@ -102,8 +106,10 @@ pub fn plan(record: &LedgerMetadata, standing: impl Fn(&BookieId) -> Standing) -
 /// Returns the metadata with `by` replacing the fragment's bookie, in that segment only. Returns `None` if
 /// the metadata has changed since the fragment was planned, in which case the caller must plan again.
 pub fn replaced(record: &LedgerMetadata, fragment: &Fragment, by: &BookieId) -> Option<LedgerMetadata> {
-    let same =
-        plan(record, |bookie| if *bookie == fragment.bookie { fragment.standing } else { Standing::Sound });
+    let same = plan(
+        record,
+        |bookie| if *bookie == fragment.bookie { fragment.standing } else { BookieStatus::Sound },
+    );
     if fragment.unsettled || !same.fragments.contains(fragment) {
         return None;
     }
@@ -147,8 +153,8 @@ mod tests {
         LedgerState::Closed { last_entry: Some(EntryId(last)), length: 1 }
     }
 
-    fn gone(name: &str) -> impl Fn(&BookieId) -> Standing {
-        move |bookie| if bookie.as_str() == name { Standing::Gone } else { Standing::Sound }
+    fn gone(name: &str) -> impl Fn(&BookieId) -> BookieStatus {
+        move |bookie| if bookie.as_str() == name { BookieStatus::Gone } else { BookieStatus::Sound }
     }
 
     /// Returns the first entry, the last entry and the slot of each fragment.
@@ -157,16 +163,16 @@ mod tests {
     }
 
     #[test]
-    fn a_bookie_that_nobody_doubts_is_not_replaced_because_it_is_away_for_a_moment() {
-        assert_eq!(Standing::of(false, false, false), Standing::Sound);
-        assert_eq!(Standing::of(false, false, true), Standing::Gone);
-        assert_eq!(Standing::of(false, true, false), Standing::Gone);
+    fn an_unmarked_bookie_is_not_replaced_during_a_brief_outage() {
+        assert_eq!(BookieStatus::of(false, false, false), BookieStatus::Sound);
+        assert_eq!(BookieStatus::of(false, false, true), BookieStatus::Gone);
+        assert_eq!(BookieStatus::of(false, true, false), BookieStatus::Gone);
         assert_eq!(
-            Standing::of(true, false, true),
-            Standing::Suspect,
+            BookieStatus::of(true, false, true),
+            BookieStatus::Suspect,
             "a running bookie may still have all its entries"
         );
-        assert_eq!(Standing::of(true, true, true), Standing::Leaving);
+        assert_eq!(BookieStatus::of(true, true, true), BookieStatus::Leaving);
     }
 
     #[test]
@@ -199,7 +205,7 @@ mod tests {
     #[test]
     fn a_bookie_that_came_back_does_not_cost_a_writer_its_ledger() {
         let record = record(LedgerState::Open, &[(0, "a b c")]);
-        let plan = plan(&record, |_| Standing::Suspect);
+        let plan = plan(&record, |_| BookieStatus::Suspect);
         assert!(!plan.abandoned && plan.fragments.iter().all(|fragment| fragment.unsettled));
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Maximum number of under-replication marks that one request reads.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 
 /// A handle to the queue of under-replicated ledgers in the metadata store. Cloning is cheap.
 #[derive(Clone)]
@@ -67,12 +67,12 @@ impl Queue {
             };
             let before = mark.replicas.len();
             mark.replicas.extend(replicas.iter().map(|replica| replica.as_str().to_owned()));
-            let is_news = mark.replicas.len() > before || expect == Expect::Missing;
-            if !is_news && !renewed {
+            let is_changed = mark.replicas.len() > before || expect == Expect::Missing;
+            if !is_changed && !renewed {
                 return Ok(false);
             }
             match self.store.put(&path, mark.encode().into(), expect).await {
-                Ok(_) => return Ok(is_news),
+                Ok(_) => return Ok(is_changed),
                 Err(MetadataError::Conflict { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -91,7 +91,7 @@ impl Queue {
         let prefix = format!("{}/", layout::marks_path());
         let (mut marked, mut after) = (BTreeSet::new(), None);
         loop {
-            let page = self.store.scan(&prefix, after.as_deref(), PAGE).await?;
+            let page = self.store.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
             marked.extend(page.iter().filter_map(|(key, _)| layout::parse_mark_path(key)));
             match page.into_iter().last() {
                 Some((last, _)) => after = Some(last),
@@ -196,10 +196,10 @@ mod tests {
         let me = BookieId::new("a:1").expect("an id");
         assert!(queue.lock(LEDGER, &me, one.id()).await.expect("locked"));
         assert!(queue.lock(LEDGER, &me, one.id()).await.expect("this lease already holds the lock"));
-        assert!(!queue.lock(LEDGER, &me, other.id()).await.expect("asked"));
+        assert!(!queue.lock(LEDGER, &me, other.id()).await.expect("the store responds"));
         queue.unlock(LEDGER, other.id()).await.expect("nothing");
         assert!(
-            !queue.lock(LEDGER, &me, other.id()).await.expect("asked"),
+            !queue.lock(LEDGER, &me, other.id()).await.expect("the store responds"),
             "another lease cannot release the lock"
         );
         store.expire(one.id());

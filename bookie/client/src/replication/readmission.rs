@@ -7,7 +7,7 @@
 use super::names::{self, NameError};
 use super::queue::Queue;
 use super::rejoin::{self, RejoinError};
-use super::walk::Walk;
+use super::walk::LedgerScan;
 use crate::client::Client;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
@@ -16,9 +16,11 @@ use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::BTreeSet;
 
+pub use crate::compat::AtStake;
+
 /// The parent key of the data loss confirmations. Each contains the cookie of the lost data, so it does not
 /// apply to later data under the same bookie id.
-const LOST: &str = "/magnetar/lost";
+const CONFIRMED_LOSSES: &str = "/magnetar/lost";
 
 /// An error from readmitting a bookie that has lost its data.
 #[derive(Debug, thiserror::Error)]
@@ -44,8 +46,9 @@ pub enum ReadmitError {
 /// Idempotent. Has no effect on a bookie that still has its data.
 pub async fn allow(store: &SharedMetadata, bookie: &BookieId) -> Result<(), ReadmitError> {
     let cookie = names::cookie(store, bookie).await?;
-    let word = Op::Put { key: word_of(bookie), value: cookie.bytes, expect: Expect::Any, lease: None };
-    match store.transact(unregistered(bookie).into_iter().chain([word]).collect()).await {
+    let confirmation =
+        Op::Put { key: confirmation_key(bookie), value: cookie.bytes, expect: Expect::Any, lease: None };
+    match store.transact(unregistered(bookie).into_iter().chain([confirmation]).collect()).await {
         Ok(_) => Ok(()),
         Err(MetadataError::Conflict { .. }) => Err(ReadmitError::Registered(bookie.clone())),
         Err(error) => Err(error.into()),
@@ -54,7 +57,7 @@ pub async fn allow(store: &SharedMetadata, bookie: &BookieId) -> Result<(), Read
 
 /// Removes the data loss confirmation of a bookie that turns out to have its data. Idempotent.
 pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), MetadataError> {
-    let key = word_of(bookie);
+    let key = confirmation_key(bookie);
     // There is almost never a confirmation, and a read is cheaper for the metadata store than a delete.
     if store.get(&key).await?.is_none() {
         return Ok(());
@@ -73,15 +76,16 @@ pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), M
 /// bookie must not start. The call can be retried after a failure.
 pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, ReadmitError> {
     let store = client.metadata_store();
-    let Some(word) = store.get(&word_of(bookie)).await? else { return Ok(None) };
+    let Some(confirmation) = store.get(&confirmation_key(bookie)).await? else { return Ok(None) };
     let cookie = names::cookie(store, bookie).await?;
-    if word.bytes != cookie.bytes {
+    if confirmation.bytes != cookie.bytes {
         return Ok(None);
     }
     let ledgers = rejoin::before_serving(client, bookie).await?;
-    let [word, cookie] = [(word_of(bookie), word.version), (layout::cookie(bookie), cookie.version)]
-        .map(|(key, version)| Op::Delete { key, expect: Expect::Version(version) });
-    match store.transact(unregistered(bookie).into_iter().chain([word, cookie]).collect()).await {
+    let [confirmation, cookie] =
+        [(confirmation_key(bookie), confirmation.version), (layout::cookie(bookie), cookie.version)]
+            .map(|(key, version)| Op::Delete { key, expect: Expect::Version(version) });
+    match store.transact(unregistered(bookie).into_iter().chain([confirmation, cookie]).collect()).await {
         Ok(_) => Ok(Some(ledgers)),
         Err(MetadataError::Conflict { key }) if unregistered_keys(bookie).contains(&key) => {
             Err(ReadmitError::Registered(bookie.clone()))
@@ -92,19 +96,19 @@ pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, 
 
 /// Returns whether the loss of the bookie's data is confirmed and no bookie has started under its id since.
 pub async fn is_allowed(store: &SharedMetadata, bookie: &BookieId) -> Result<bool, MetadataError> {
-    Ok(store.get(&word_of(bookie)).await?.is_some())
+    Ok(store.get(&confirmation_key(bookie)).await?.is_some())
 }
 
 /// The ledgers that may lose entries if the data of some bookies is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AtStake {
+pub struct LedgersAtRisk {
     /// The ledgers that may have an entry with no replica on any other bookie, lowest ids first.
     pub ledgers: Vec<LedgerId>,
     /// Number of ledgers whose metadata could not be decoded.
     pub unreadable: u64,
 }
 
-impl AtStake {
+impl LedgersAtRisk {
     /// Returns whether no ledger is at risk, because other bookies have every entry.
     pub fn is_nothing(&self) -> bool {
         self.ledgers.is_empty() && self.unreadable == 0
@@ -117,19 +121,20 @@ pub async fn at_stake(
     store: &SharedMetadata,
     clock: &SharedClock,
     lost: &BTreeSet<BookieId>,
-) -> Result<AtStake, MetadataError> {
+) -> Result<LedgersAtRisk, MetadataError> {
     let queue = Queue::new(store.clone());
     let marked = queue.all().await?;
-    let mut walk = Walk::new(store.clone(), clock.clone());
-    let mut found = AtStake::default();
+    let mut walk = LedgerScan::new(store.clone(), clock.clone());
+    let mut found = LedgersAtRisk::default();
     while let Some(page) = walk.next(&mut found.unreadable).await? {
         for (ledger, record) in page {
             if !record.segments.values().flatten().any(|bookie| lost.contains(bookie)) {
                 continue;
             }
             let mark = if marked.contains(&ledger) { queue.get(ledger).await? } else { None };
-            let lacking = mark.map(|(mark, _)| mark.replicas).unwrap_or_default();
-            let is_lost = |bookie: &&BookieId| lost.contains(*bookie) || lacking.contains(bookie.as_str());
+            let marked_bookies = mark.map(|(mark, _)| mark.replicas).unwrap_or_default();
+            let is_lost =
+                |bookie: &&BookieId| lost.contains(*bookie) || marked_bookies.contains(bookie.as_str());
             let acks = usize::try_from(record.ack_quorum).unwrap_or(usize::MAX);
             if record.segments.values().any(|ensemble| ensemble.iter().filter(is_lost).count() >= acks) {
                 found.ledgers.push(ledger);
@@ -139,8 +144,8 @@ pub async fn at_stake(
     Ok(found)
 }
 
-fn word_of(bookie: &BookieId) -> String {
-    format!("{LOST}/{bookie}")
+fn confirmation_key(bookie: &BookieId) -> String {
+    format!("{CONFIRMED_LOSSES}/{bookie}")
 }
 
 fn unregistered_keys(bookie: &BookieId) -> [String; 2] {

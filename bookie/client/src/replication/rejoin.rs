@@ -9,7 +9,7 @@
 //! fenced again.
 
 use super::queue::Queue;
-use super::walk::Walk;
+use super::walk::LedgerScan;
 use crate::client::Client;
 use crate::error::LedgerError;
 use crate::last_segment::LastSegment;
@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of ledgers that are recovered or fenced concurrently. A cluster has about as many open
 /// ledgers as topics.
-const AT_ONCE: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 
 /// The reason why an empty bookie must not yet serve under its old id.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ pub enum RejoinError {
 pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, RejoinError> {
     let (store, clock) = (client.metadata_store(), &client.env().clock);
     let queue = Queue::new(store.clone());
-    let mut walk = Walk::new(store.clone(), clock.clone());
+    let mut walk = LedgerScan::new(store.clone(), clock.clone());
     let (mut unreadable, mut named) = (0, 0);
     while let Some(page) = walk.next(&mut unreadable).await? {
         let mut settling = FuturesUnordered::new();
@@ -67,12 +67,12 @@ pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, R
             if !record.segments.values().any(|ensemble| ensemble.contains(bookie)) {
                 continue;
             }
-            if settling.len() == AT_ONCE
+            if settling.len() == CONCURRENCY_MAX
                 && let Some(settled) = settling.next().await
             {
                 settled?;
             }
-            settling.push(settle(client, &queue, bookie, ledger, record));
+            settling.push(recover_and_mark(client, &queue, bookie, ledger, record));
             named += 1;
         }
         while let Some(settled) = settling.next().await {
@@ -87,7 +87,7 @@ pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, R
 
 /// Recovers or fences the ledger again if the empty bookie is in its last ensemble, and then marks the ledger
 /// as under-replicated.
-async fn settle(
+async fn recover_and_mark(
     client: &Client,
     queue: &Queue,
     bookie: &BookieId,
@@ -122,10 +122,10 @@ async fn fence_others(
     record: &LedgerMetadata,
     last_entry: Option<EntryId>,
 ) -> Result<(), LedgerError> {
-    let asking = LastSegment::fencing(client, ledger, record)?;
-    let behind = EntryId(last_entry.map_or(0, |last| last.0 + 1));
+    let last_segment = LastSegment::fencing(client, ledger, record)?;
+    let past_end = EntryId(last_entry.map_or(0, |last| last.0 + 1));
     let ensemble = record.last_segment().1;
     let others: Vec<usize> = (0..ensemble.len()).filter(|slot| ensemble[*slot] != *bookie).collect();
-    join_all(others.into_iter().map(|slot| asking.ask(slot, Some(behind)))).await;
+    join_all(others.into_iter().map(|slot| last_segment.read_from(slot, Some(past_end)))).await;
     Ok(())
 }

@@ -5,16 +5,16 @@
 //! repaired. A running bookie receives its missing entries without a metadata change. A lost or draining
 //! bookie is replaced in the metadata, after the new replicas are durable.
 
-use super::copy::{CopyError, Copying, Source};
+use super::copy::{CopyError, EntryCopier, Source};
 use super::holdings::Holdings;
 use super::metrics::Metrics;
-use super::plan::{Fragment, Standing, plan, replaced};
+use super::plan::{BookieStatus, Fragment, plan, replaced};
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
-use crate::info::{self, AskError};
+use crate::info::{self, InfoError};
 use crate::last_segment::LastSegment;
 use crate::metadata;
-use crate::placement::{self, Needs, PlacementError};
+use crate::placement::{self, Constraints, PlacementError};
 use crate::protocol::support::Support;
 use crate::reused_ids;
 use magnetar_common::rate_limiter::RateLimiter;
@@ -28,16 +28,16 @@ use std::time::Duration;
 
 /// Maximum number of times that a repair is replanned because the ledger's metadata changed. After that, the
 /// repair fails and is retried later.
-const SETBACKS_MAX: usize = 10;
+const REPLANS_MAX: usize = 10;
 
 /// Delay before an entry list is requested again from a bookie that did not return one. Apache bookies with
 /// DbLedgerStorage never respond to the request, and waiting for a timeout on each ledger would take longer
 /// than copying it.
-const LIST_PAUSE: Duration = Duration::from_secs(600);
+const LIST_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The outcome of a repair that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repaired {
+pub(crate) enum RepairOutcome {
     /// The ledger is fully replicated or has been deleted.
     Complete,
     /// The completed segments are repaired. The last segment is still open, and its writer's grace period has
@@ -55,11 +55,11 @@ pub(crate) enum RepairError {
     #[error("{0}")]
     Copy(#[from] CopyError),
     #[error("could not list the entries on bookie {bookie}: {error}")]
-    Untold { bookie: BookieId, error: AskError },
+    ListFailed { bookie: BookieId, error: InfoError },
     #[error("bookie {0} is no longer registered")]
-    Left(BookieId),
+    Unregistered(BookieId),
     #[error("the ledger's metadata changed too often during the repair")]
-    Unsteady,
+    TooManyChanges,
 }
 
 /// The context for re-replicating one ledger.
@@ -80,14 +80,17 @@ impl Repair<'_> {
     /// Repairs the ledger. `on_plan` is called for each plan with whether the ledger needs a recovery, and
     /// returns whether the recovery may start. The repair is idempotent, and never loses replicas if it fails
     /// or is cancelled.
-    pub(crate) async fn run(&self, mut on_plan: impl FnMut(bool) -> bool) -> Result<Repaired, RepairError> {
+    pub(crate) async fn run(
+        &self,
+        mut on_plan: impl FnMut(bool) -> bool,
+    ) -> Result<RepairOutcome, RepairError> {
         // This set holds the (segment, slot) pairs whose suspect bookie was checked and now has every entry.
         let mut sound: BTreeSet<(EntryId, usize)> = BTreeSet::new();
-        let mut setbacks = 0;
-        while setbacks < SETBACKS_MAX {
+        let mut replans = 0;
+        while replans < REPLANS_MAX {
             let record = match metadata::read(self.client.metadata_store(), self.ledger).await {
                 Ok(current) => current.metadata,
-                Err(LedgerError::NoSuchLedger(_)) => return Ok(Repaired::Complete),
+                Err(LedgerError::NoSuchLedger(_)) => return Ok(RepairOutcome::Complete),
                 Err(error) => return Err(error.into()),
             };
             let plan = plan(&record, |bookie| self.standing(bookie));
@@ -95,47 +98,48 @@ impl Repair<'_> {
             let is_left = |fragment: &&Fragment| {
                 // A bookie that was complete when it was checked may since have been lost or started
                 // draining.
-                fragment.standing != Standing::Suspect || !sound.contains(&(fragment.segment, fragment.slot))
+                fragment.standing != BookieStatus::Suspect
+                    || !sound.contains(&(fragment.segment, fragment.slot))
             };
             // Fragments are repaired one at a time, because each metadata change can affect the best
             // placement for the next.
             if let Some(fragment) = plan.fragments.iter().find(is_left) {
                 match self.repair(&record, fragment).await? {
-                    End::Sound => drop(sound.insert((fragment.segment, fragment.slot))),
-                    End::Replaced => {}
-                    End::Changed => setbacks += 1,
+                    FragmentOutcome::Sound => drop(sound.insert((fragment.segment, fragment.slot))),
+                    FragmentOutcome::Replaced => {}
+                    FragmentOutcome::Changed => replans += 1,
                 }
             } else if !plan.abandoned {
-                return Ok(Repaired::Complete);
+                return Ok(RepairOutcome::Complete);
             } else if !may_recover {
-                return Ok(Repaired::Open);
+                return Ok(RepairOutcome::Open);
             } else {
-                self.check_room(&record)?;
+                self.check_capacity(&record)?;
                 tracing::info!(ledger = %self.ledger, "an open ledger uses a lost or draining bookie; fencing and recovering it");
                 self.client.recover(self.ledger, &record.password).await?;
                 self.metrics.ledgers_recovered.add(1);
-                setbacks += 1;
+                replans += 1;
             }
         }
-        Err(RepairError::Unsteady)
+        Err(RepairError::TooManyChanges)
     }
 
     /// Checks that there are enough bookies for a new ledger before an open ledger is recovered. Recovery
     /// fences the writer, which then needs a full ensemble for its next ledger and would otherwise have to
     /// stop.
-    fn check_room(&self, record: &LedgerMetadata) -> Result<(), PlacementError> {
+    fn check_capacity(&self, record: &LedgerMetadata) -> Result<(), PlacementError> {
         if record.state != LedgerState::Open {
             return Ok(());
         }
         let size = usize::try_from(record.ensemble_size).unwrap_or(usize::MAX);
-        placement::ensemble(self.client, &Needs::of_record(record), size, self.draining).map(drop)
+        placement::ensemble(self.client, &Constraints::from_metadata(record), size, self.draining).map(drop)
     }
 
     /// Returns the bookie's status for this repair. If the ledger's mark lists no bookies, every bookie is
     /// suspect.
-    fn standing(&self, bookie: &BookieId) -> Standing {
+    fn standing(&self, bookie: &BookieId) -> BookieStatus {
         let is_suspect = self.suspects.is_empty() || self.suspects.contains(bookie.as_str());
-        Standing::of(self.is_registered(bookie), self.draining.contains(bookie), is_suspect)
+        BookieStatus::of(self.is_registered(bookie), self.draining.contains(bookie), is_suspect)
     }
 
     fn is_registered(&self, bookie: &BookieId) -> bool {
@@ -146,16 +150,24 @@ impl Repair<'_> {
         self.client.directory().now().writable().any(|(id, _)| id == bookie)
     }
 
-    async fn repair(&self, record: &LedgerMetadata, fragment: &Fragment) -> Result<End, RepairError> {
+    async fn repair(
+        &self,
+        record: &LedgerMetadata,
+        fragment: &Fragment,
+    ) -> Result<FragmentOutcome, RepairError> {
         match fragment.standing {
-            Standing::Sound => Ok(End::Sound),
-            Standing::Suspect => self.refill(record, fragment).await,
-            Standing::Leaving | Standing::Gone => self.replace(record, fragment).await,
+            BookieStatus::Sound => Ok(FragmentOutcome::Sound),
+            BookieStatus::Suspect => self.refill(record, fragment).await,
+            BookieStatus::Leaving | BookieStatus::Gone => self.replace(record, fragment).await,
         }
     }
 
     /// Copies the fragment's missing entries to its bookie, which is still running.
-    async fn refill(&self, record: &LedgerMetadata, fragment: &Fragment) -> Result<End, RepairError> {
+    async fn refill(
+        &self,
+        record: &LedgerMetadata,
+        fragment: &Fragment,
+    ) -> Result<FragmentOutcome, RepairError> {
         let last = match fragment.unsettled {
             true => LastSegment::plain(self.client, self.ledger, record)?.last_add_confirmed().await?,
             false => fragment.last,
@@ -163,20 +175,25 @@ impl Repair<'_> {
         let holdings = self.holdings(&fragment.bookie).await?;
         match self.copy_missing(record, fragment, last, holdings, &fragment.bookie).await {
             // A read-only bookie may reject the entries, in which case it is replaced instead.
-            Err(RepairError::Copy(CopyError::NotTaken { .. }))
+            Err(RepairError::Copy(CopyError::NotStored { .. }))
                 if !fragment.unsettled && !self.is_writable(&fragment.bookie) =>
             {
                 self.replace(record, fragment).await
             }
-            other => other.map(|()| End::Sound),
+            other => other.map(|()| FragmentOutcome::Sound),
         }
     }
 
     /// Copies the fragment to another bookie, and then replaces the fragment's bookie in the ledger's
     /// metadata.
-    async fn replace(&self, record: &LedgerMetadata, fragment: &Fragment) -> Result<End, RepairError> {
-        let (needs, ensemble) = (Needs::of_record(record), &record.segments[&fragment.segment]);
-        let by = self.target(record, &needs, ensemble, fragment.slot).await?;
+    async fn replace(
+        &self,
+        record: &LedgerMetadata,
+        fragment: &Fragment,
+    ) -> Result<FragmentOutcome, RepairError> {
+        let (constraints, ensemble) =
+            (Constraints::from_metadata(record), &record.segments[&fragment.segment]);
+        let by = self.target(record, &constraints, ensemble, fragment.slot).await?;
         // A bookie's garbage collection drops the entries of a closed ledger that does not list the bookie,
         // once no entry has arrived for a while. Writing one entry now protects the existing ones until the
         // metadata lists the bookie.
@@ -193,23 +210,23 @@ impl Repair<'_> {
     async fn target(
         &self,
         record: &LedgerMetadata,
-        needs: &Needs,
+        constraints: &Constraints,
         ensemble: &[BookieId],
         slot: usize,
     ) -> Result<BookieId, PlacementError> {
-        let mut unfit = self.draining.to_vec();
+        let mut ineligible = self.draining.to_vec();
         loop {
-            let by = placement::replacement(self.client, needs, ensemble, slot, &unfit)?;
-            if reused_ids::takes_copies(self.client, self.ledger, record, &by).await {
+            let by = placement::replacement(self.client, constraints, ensemble, slot, &ineligible)?;
+            if reused_ids::can_receive_replicas(self.client, self.ledger, record, &by).await {
                 return Ok(by);
             }
-            unfit.push(by);
+            ineligible.push(by);
         }
     }
 
     /// Replaces the fragment's bookie with `by` in the ledger's metadata. Uses compare-and-set, and writes
     /// only if the metadata still matches the fragment that was copied.
-    async fn record(&self, fragment: &Fragment, by: &BookieId) -> Result<End, RepairError> {
+    async fn record(&self, fragment: &Fragment, by: &BookieId) -> Result<FragmentOutcome, RepairError> {
         let store = self.client.metadata_store();
         let current = metadata::read(store, self.ledger).await?;
         let changed = Mutex::new(false);
@@ -224,12 +241,12 @@ impl Repair<'_> {
         };
         metadata::update(store, self.ledger, current, change).await?;
         if changed.into_inner() {
-            return Ok(End::Changed);
+            return Ok(FragmentOutcome::Changed);
         }
         tracing::info!(
             ledger = %self.ledger, segment = %fragment.segment, gone = %fragment.bookie, %by, "re-replicated a ledger fragment and replaced its bookie in the metadata"
         );
-        Ok(End::Replaced)
+        Ok(FragmentOutcome::Replaced)
     }
 
     async fn copy_missing(
@@ -257,16 +274,17 @@ impl Repair<'_> {
         let Some(last) = last.filter(|last| *last >= fragment.segment) else { return Ok(()) };
         let quorum = quorum_of(self.ledger, record)?;
         let ensemble = &record.segments[&fragment.segment];
-        let away: Vec<BookieId> =
+        let unavailable: Vec<BookieId> =
             ensemble.iter().filter(|bookie| !self.is_registered(bookie)).cloned().collect();
         // A target that cannot list its entries may have an entry that no other bookie returns, so it is read
         // as a last resort.
         let source = if holdings.is_some() { Source::Others } else { Source::TargetLast };
         let holdings = holdings.unwrap_or_default();
         let missing = holdings.missing(quorum, fragment.slot, fragment.segment, last).take(max);
-        let mut copying = Copying::new(self.client, self.metrics, self.limiter, self.ledger, quorum, record);
-        copying.source = source;
-        let copied = copying.copy(missing, ensemble, &away, to).await?;
+        let mut copier =
+            EntryCopier::new(self.client, self.metrics, self.limiter, self.ledger, quorum, record);
+        copier.source = source;
+        let copied = copier.copy(missing, ensemble, &unavailable, to).await?;
         if copied > 0 {
             tracing::info!(ledger = %self.ledger, segment = %fragment.segment, %to, copied, "copied a ledger's missing entries to a bookie");
         }
@@ -276,7 +294,8 @@ impl Repair<'_> {
     /// Returns the ledger's entries on the bookie, or `None` if the bookie is running but cannot list them.
     async fn holdings(&self, bookie: &BookieId) -> Result<Option<Holdings>, RepairError> {
         let bookies = self.client.directory().now();
-        let address = bookies.info(bookie).ok_or_else(|| RepairError::Left(bookie.clone()))?.address();
+        let address =
+            bookies.info(bookie).ok_or_else(|| RepairError::Unregistered(bookie.clone()))?.address();
         let now = || self.client.env().clock.now();
         let support = |note: &dyn Fn(&mut Support)| {
             let mut lists = self.lists.lock();
@@ -296,32 +315,32 @@ impl Repair<'_> {
                 }
                 Err(error) => error.to_string(),
             },
-            Err(error) if is_passing(&error) => {
-                return Err(RepairError::Untold { bookie: bookie.clone(), error });
+            Err(error) if is_transient(&error) => {
+                return Err(RepairError::ListFailed { bookie: bookie.clone(), error });
             }
             Err(error) => error.to_string(),
         };
         tracing::info!(ledger = %self.ledger, %bookie, reason, "the bookie did not list its entries of the ledger; copying all entries to it");
-        support(&|support| support.on_silence(now() + LIST_PAUSE));
+        support(&|support| support.on_silence(now() + LIST_RETRY_DELAY));
         Ok(None)
     }
 }
 
 /// Returns whether a failure to list entries is transient: the bookie was unreachable or overloaded. A bookie
 /// that accepts the connection and then times out or closes it does not support the request.
-fn is_passing(error: &AskError) -> bool {
+fn is_transient(error: &InfoError) -> bool {
     match error {
-        AskError::Io(error) => !matches!(
+        InfoError::Io(error) => !matches!(
             error.kind(),
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
         ),
-        AskError::Refused(code) => *code == Code::TooManyRequests,
-        AskError::Silent | AskError::Senseless => false,
+        InfoError::Rejected(code) => *code == Code::TooManyRequests,
+        InfoError::Timeout | InfoError::Malformed => false,
     }
 }
 
 /// The outcome of repairing one fragment.
-enum End {
+enum FragmentOutcome {
     /// The fragment's bookie has all its entries.
     Sound,
     /// Another bookie has all the entries, and has replaced the old one in the metadata.

@@ -5,7 +5,7 @@ use magnetar_common::metadata::{Lease, LeaseId, MetadataError, SharedMetadata};
 use std::time::Duration;
 
 /// Delay between attempts to obtain a lease.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A metadata store lease that is replaced by a new one after it expires.
 pub(crate) struct Session {
@@ -28,7 +28,7 @@ impl Session {
                 Ok(lease) => return lease,
                 Err(error) => {
                     tracing::warn!(%error, "could not obtain a metadata lease for re-replication; retrying");
-                    self.clock.sleep(RETRY).await;
+                    self.clock.sleep(RETRY_DELAY).await;
                 }
             }
         }

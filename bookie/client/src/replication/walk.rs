@@ -1,7 +1,7 @@
 //! Scans the metadata of all ledgers. The scan is paged because the metadata may not fit in memory, and
 //! throttled to limit the load on the metadata store.
 
-use super::share::Share;
+use super::share::WorkShare;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
@@ -10,12 +10,12 @@ use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 use std::time::Duration;
 
 /// Maximum number of ledger metadata records that one request reads.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 /// Delay between two pages, which limits a scan to 5,000 records per second.
-const PAUSE: Duration = Duration::from_millis(100);
+const PAGE_DELAY: Duration = Duration::from_millis(100);
 
 /// A resumable scan over the metadata of all ledgers.
-pub(crate) struct Walk {
+pub(crate) struct LedgerScan {
     store: SharedMetadata,
     clock: SharedClock,
     /// The first digit of the ledger directories that are being scanned. Scanning by digit skips the other
@@ -26,15 +26,15 @@ pub(crate) struct Walk {
     pause: Duration,
 }
 
-impl Walk {
+impl LedgerScan {
     pub(crate) fn new(store: SharedMetadata, clock: SharedClock) -> Self {
-        Self { store, clock, digit: 0, after: None, pages: 0, pause: PAUSE }
+        Self { store, clock, digit: 0, after: None, pages: 0, pause: PAGE_DELAY }
     }
 
     /// Throttles the scan to this bookie's share of the cluster-wide rate. Use this for scans that every
     /// bookie runs.
-    pub(super) fn within(self, share: Share) -> Self {
-        Self { pause: PAUSE.max(share.time_for(PAGE)), ..self }
+    pub(super) fn within(self, share: WorkShare) -> Self {
+        Self { pause: PAGE_DELAY.max(share.time_for(PAGE_SIZE)), ..self }
     }
 
     /// Returns the next non-empty page of ledgers, or `None` at the end. A ledger whose metadata cannot be
@@ -49,10 +49,10 @@ impl Walk {
                 self.clock.sleep(self.pause).await;
             }
             let prefix = format!("{ROOT}/{}", self.digit);
-            let page = self.store.scan(&prefix, self.after.as_deref(), PAGE).await?;
+            let page = self.store.scan(&prefix, self.after.as_deref(), PAGE_SIZE).await?;
             self.pages += 1;
             match page.last() {
-                Some((last, _)) if page.len() == PAGE => self.after = Some(last.clone()),
+                Some((last, _)) if page.len() == PAGE_SIZE => self.after = Some(last.clone()),
                 _ => (self.digit, self.after) = (self.digit + 1, None),
             }
             let mut ledgers = Vec::with_capacity(page.len());
@@ -90,7 +90,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn every_ledger_is_met_once_and_nothing_else() {
+    async fn the_scan_returns_every_ledger_once_and_skips_other_keys() {
         let store: SharedMetadata = Arc::new(MemoryStore::new());
         let record = LedgerMetadata {
             ensemble_size: 1,
@@ -105,7 +105,7 @@ mod tests {
             c_token: None,
         };
         let put = async |key: &str, value: Bytes| store.put(key, value, Expect::Any).await.expect("put");
-        let mut ids: Vec<u64> = (0..PAGE as u64 + 20).collect();
+        let mut ids: Vec<u64> = (0..PAGE_SIZE as u64 + 20).collect();
         ids.extend([2_147_483_646, 2_147_483_647, i64::MAX as u64]);
         for id in &ids {
             put(&ledger_path(LedgerId(*id)), record.encode()).await;
@@ -114,7 +114,7 @@ mod tests {
         for key in ["/ledgers/LAYOUT", "/ledgers/available/b", "/ledgers/underreplication/LAYOUT"] {
             put(key, Bytes::new()).await;
         }
-        let mut walk = Walk::new(store.clone(), Arc::new(SystemClock::default()));
+        let mut walk = LedgerScan::new(store.clone(), Arc::new(SystemClock::default()));
         let (mut met, mut unreadable) = (Vec::new(), 0);
         while let Some(page) = walk.next(&mut unreadable).await.expect("a page") {
             met.extend(page.into_iter().map(|(ledger, _)| ledger.0));

@@ -1,6 +1,6 @@
 //! Runs a process's replication worker, which repairs under-replicated ledgers one at a time.
 //!
-//! The worker starts with the ledgers in its own [`Share`], and then helps with those of other workers.
+//! The worker starts with the ledgers in its own [`WorkShare`], and then helps with those of other workers.
 
 use super::Settings;
 use super::copy::CopyError;
@@ -8,9 +8,9 @@ use super::drain;
 use super::jobs::Jobs;
 use super::metrics::Metrics;
 use super::queue::Queue;
-use super::repair::{Repair, RepairError, Repaired};
+use super::repair::{Repair, RepairError, RepairOutcome};
 use super::session::Session;
-use super::share::Share;
+use super::share::WorkShare;
 use crate::client::Client;
 use crate::protocol::support::Support;
 use magnetar_common::bookies::Bookies;
@@ -24,14 +24,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum interval between scans of the under-replicated ledgers, even if the watch reports no change.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+const SCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before retrying a ledger that another worker has locked.
-const BUSY_PAUSE: Duration = Duration::from_secs(10);
+const LOCKED_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of unsuccessful attempts per scan on ledgers in other workers' shares. The limit applies
 /// only in large clusters.
 const MISSES_MAX: usize = 2;
 /// Delay before a retry after a metadata store error.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A replication worker, which locks and repairs under-replicated ledgers one at a time.
 pub(crate) struct Worker {
@@ -84,27 +84,27 @@ impl Worker {
             if before != bookies {
                 self.jobs.on_bookies_changed(self.now());
             }
-            let share = Share::of(&self.me, &bookies);
+            let share = WorkShare::of(&self.me, &bookies);
             // In a large cluster, watches would send every mark and lock event to every worker, so the
             // workers poll instead.
-            match share.is_one_of_many() {
-                true => self.take_turn(share, &bookies).await,
-                false => self.follow(share, &bookies).await,
+            match share.is_in_large_cluster() {
+                true => self.poll_marks(share, &bookies).await,
+                false => self.watch_marks(share, &bookies).await,
             }
         }
     }
 
     /// Processes the under-replicated ledgers once, and then sleeps for this worker's polling interval.
-    async fn take_turn(&mut self, share: Share, bookies: &Bookies) {
+    async fn poll_marks(&mut self, share: WorkShare, bookies: &Bookies) {
         let begun = self.now();
-        let stuck = match self.look(share).await {
-            Some(Looked::Through { marked, repaired: 0 }) => marked,
+        let stuck = match self.scan(share).await {
+            Some(ScanOutcome::Completed { marked, repaired: 0 }) => marked,
             _ => 0,
         };
         // The jitter spreads out workers that started at the same time.
         let percent = 50 + self.client.env().random.below(100) as u32;
         let turn = |stuck| {
-            self.clock_sleep((begun + share.look_interval(stuck) * percent / 100).saturating_sub(self.now()))
+            self.clock_sleep((begun + share.poll_interval(stuck) * percent / 100).saturating_sub(self.now()))
         };
         tokio::select! {
             () = turn(stuck) => {}
@@ -114,21 +114,21 @@ impl Worker {
 
     /// Processes the under-replicated ledgers whenever a mark changes or a retry is due. Returns when the set
     /// of bookies changes or the watch ends.
-    async fn follow(&mut self, share: Share, bookies: &Bookies) {
+    async fn watch_marks(&mut self, share: WorkShare, bookies: &Bookies) {
         let mut watch = self.queue.watch();
         loop {
-            let due = match self.look(share).await {
-                Some(Looked::Through { .. }) => {
+            let due = match self.scan(share).await {
+                Some(ScanOutcome::Completed { .. }) => {
                     let due = self.jobs.next_due().map(|due| due.saturating_sub(self.now()));
-                    due.unwrap_or(LOOK_INTERVAL).clamp(Duration::from_millis(10), LOOK_INTERVAL)
+                    due.unwrap_or(SCAN_INTERVAL).clamp(Duration::from_millis(10), SCAN_INTERVAL)
                 }
-                Some(Looked::Disabled) => LOOK_INTERVAL,
+                Some(ScanOutcome::Disabled) => SCAN_INTERVAL,
                 None => Duration::ZERO,
             };
             tokio::select! {
                 biased;
                 () = self.client.directory().changed_from(bookies) => return,
-                event = watch.next() => if event.is_none() { return self.clock_sleep(RETRY).await },
+                event = watch.next() => if event.is_none() { return self.clock_sleep(RETRY_DELAY).await },
                 () = self.clock_sleep(due) => {}
             }
             // Marks arrive in bursts, so the pending events are drained and handled by a single scan.
@@ -138,13 +138,13 @@ impl Worker {
 
     /// Processes the under-replicated ledgers once. After a metadata error, logs it, sleeps for the retry
     /// delay and returns `None`.
-    async fn look(&mut self, share: Share) -> Option<Looked> {
-        let looked = self.look_through(share).await;
-        if let Err(error) = &looked {
+    async fn scan(&mut self, share: WorkShare) -> Option<ScanOutcome> {
+        let outcome = self.repair_due_ledgers(share).await;
+        if let Err(error) = &outcome {
             tracing::warn!(%error, "could not process the under-replicated ledgers; retrying");
-            self.clock_sleep(RETRY).await;
+            self.clock_sleep(RETRY_DELAY).await;
         }
-        looked.ok()
+        outcome.ok()
     }
 
     fn now(&self) -> Duration {
@@ -156,9 +156,9 @@ impl Worker {
     }
 
     /// Attempts to repair each under-replicated ledger that is not in backoff.
-    async fn look_through(&mut self, share: Share) -> Result<Looked, MetadataError> {
+    async fn repair_due_ledgers(&mut self, share: WorkShare) -> Result<ScanOutcome, MetadataError> {
         if self.queue.is_disabled().await? {
-            return Ok(Looked::Disabled);
+            return Ok(ScanOutcome::Disabled);
         }
         let marked = self.queue.all().await?;
         self.jobs.retain(&marked);
@@ -171,12 +171,12 @@ impl Worker {
         self.jobs.sort(&mut due);
         let (mut repaired, mut misses) = (0, 0);
         for ledger in due {
-            let is_foreign = share.is_one_of_many() && !share.has(ledger);
+            let is_foreign = share.is_in_large_cluster() && !share.has(ledger);
             if is_foreign && misses >= MISSES_MAX {
                 continue;
             }
             if self.queue.is_disabled().await? {
-                return Ok(Looked::Disabled);
+                return Ok(ScanOutcome::Disabled);
             }
             let lease = self.session.lease().await;
             match self.work_on(ledger, lease).await? {
@@ -185,7 +185,7 @@ impl Worker {
             }
             self.metrics.waiting.set(self.jobs.reasons().count() as u64);
         }
-        Ok(Looked::Through { marked: marked.len(), repaired })
+        Ok(ScanOutcome::Completed { marked: marked.len(), repaired })
     }
 
     /// Locks one ledger and attempts to repair it. Returns whether this worker completed the repair.
@@ -196,7 +196,7 @@ impl Worker {
             return Ok(false);
         }
         if !self.queue.lock(ledger, &self.me, lease).await? {
-            self.jobs.busy(self.now(), ledger, BUSY_PAUSE);
+            self.jobs.busy(self.now(), ledger, LOCKED_RETRY_DELAY);
             return Ok(false);
         }
         let mut is_repaired = false;
@@ -237,8 +237,10 @@ impl Worker {
             match repaired {
                 // The drain requests changed during the repair, so the mark stays and the ledger is checked
                 // again immediately.
-                Ok(Repaired::Complete) if self.is_changed(&draining).await? => self.jobs.done(ledger),
-                Ok(Repaired::Complete) => {
+                Ok(RepairOutcome::Complete) if self.has_draining_changed(&draining).await? => {
+                    self.jobs.done(ledger)
+                }
+                Ok(RepairOutcome::Complete) => {
                     if self.queue.unmark(ledger, version).await? {
                         self.metrics.ledgers_replicated.add(1);
                     }
@@ -246,8 +248,8 @@ impl Worker {
                     is_repaired = true;
                     self.jobs.done(ledger);
                 }
-                Ok(Repaired::Open) => {}
-                Err(error) => self.put_off(ledger, &error),
+                Ok(RepairOutcome::Open) => {}
+                Err(error) => self.schedule_retry(ledger, &error),
             }
         }
         self.queue.unlock(ledger, lease).await.map(|()| is_repaired)
@@ -255,11 +257,11 @@ impl Worker {
 
     /// Returns whether the set of draining bookies has changed since the repair started. If so, the repair
     /// may have copied entries to a bookie that is now draining.
-    async fn is_changed(&self, draining: &[BookieId]) -> Result<bool, MetadataError> {
+    async fn has_draining_changed(&self, draining: &[BookieId]) -> Result<bool, MetadataError> {
         Ok(!drain::draining(self.client.metadata_store()).await?.iter().eq(draining))
     }
 
-    fn put_off(&mut self, ledger: LedgerId, error: &RepairError) {
+    fn schedule_retry(&mut self, ledger: LedgerId, error: &RepairError) {
         let pause = self.jobs.failed(self.client.env().clock.now(), ledger, error.to_string());
         self.metrics.rereplication_failed.add(1);
         self.metrics.deferred.add(1);
@@ -276,10 +278,10 @@ impl Worker {
 }
 
 /// The outcome of one pass over the under-replicated ledgers.
-enum Looked {
+enum ScanOutcome {
     /// The pass finished. `marked` ledgers were under-replicated, and this worker repaired `repaired` of
     /// them.
-    Through { marked: usize, repaired: usize },
+    Completed { marked: usize, repaired: usize },
     /// An operator has disabled re-replication for the cluster.
     Disabled,
 }

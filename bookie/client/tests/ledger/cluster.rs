@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Writes an entry directly to one bookie, bypassing the ledger client.
-    pub(crate) async fn give(&self, bookie: &BookieId, header: &BodyHeader, payload: &[u8]) {
+    pub(crate) async fn write_directly(&self, bookie: &BookieId, header: &BodyHeader, payload: &[u8]) {
         self.add(bookie, header, payload, payload).await;
     }
 

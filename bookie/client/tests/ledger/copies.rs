@@ -20,12 +20,12 @@ const PAYLOAD_BYTES: usize = 1 << 20;
 
 /// A TCP network that counts the bytes written directly from one memory range.
 #[derive(Clone, Default)]
-struct Watching {
+struct CountingNetwork {
     memory: Arc<OnceLock<Range<usize>>>,
     taken: Arc<AtomicUsize>,
 }
 
-impl Watching {
+impl CountingNetwork {
     /// Counts how many of the first `written` bytes of `bufs` lie in the watched memory range.
     fn note(&self, bufs: &[IoSlice<'_>], mut written: usize) {
         let Some(memory) = self.memory.get() else { return };
@@ -39,11 +39,11 @@ impl Watching {
     }
 }
 
-impl Network for Watching {
+impl Network for CountingNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         async move {
             let Stream { reader, writer, peer } = TcpNetwork.connect(address).await?;
-            Ok(Stream { reader, writer: Box::new(Watched { writer, network: self.clone() }), peer })
+            Ok(Stream { reader, writer: Box::new(CountingWriter { writer, network: self.clone() }), peer })
         }
         .boxed()
     }
@@ -53,12 +53,12 @@ impl Network for Watching {
     }
 }
 
-struct Watched {
+struct CountingWriter {
     writer: WriteHalf,
-    network: Watching,
+    network: CountingNetwork,
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for CountingWriter {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -93,9 +93,9 @@ impl AsyncWrite for Watched {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_sockets_of_all_bookies_are_given_the_callers_own_bytes() {
+async fn the_payload_is_written_to_every_socket_without_a_copy() {
     let cluster = Cluster::start(3).await;
-    let network = Watching::default();
+    let network = CountingNetwork::default();
     let env = Environment { network: Arc::new(network.clone()), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
     let mut writer = client.create(options()).await.expect("a ledger");

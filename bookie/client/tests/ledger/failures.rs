@@ -1,7 +1,7 @@
 //! Tests ledgers under bookie and metadata store failures.
 
 use crate::cluster::{Cluster, append, confirmed, options, payload, payloads, read_all};
-use crate::silent::Silent;
+use crate::silent::FaultyStore;
 use magnetar_common::Environment;
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions, Writer};
 use magnetar_proto_base::ids::EntryId;
@@ -35,7 +35,7 @@ async fn a_recovery_replaces_a_bookie_without_which_no_ack_quorum_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_comes_back_serves_its_slot_again_but_not_what_it_missed() {
+async fn a_restarted_bookie_serves_its_slot_again_without_the_entries_it_missed() {
     let mut cluster = Cluster::start(3).await;
     let mut writer = cluster.client.create(options()).await.expect("a ledger");
     append(&mut writer, 0..50).await;
@@ -76,7 +76,7 @@ async fn a_ledger_that_is_being_written_can_be_read_up_to_its_last_add_confirmed
 
 /// Stops a bookie of the ensemble, and returns once the store has applied the ensemble change but lost the
 /// response. Returns the id of the next entry.
-async fn leave_a_change_in_doubt(cluster: &mut Cluster, store: &Silent, writer: &mut Writer) -> u64 {
+async fn leave_a_change_in_doubt(cluster: &mut Cluster, store: &FaultyStore, writer: &mut Writer) -> u64 {
     append(writer, 0..10).await;
     store.lose_answers_of_writes();
     cluster.stop_first_of(writer).await;
@@ -93,8 +93,8 @@ async fn leave_a_change_in_doubt(cluster: &mut Cluster, store: &Silent, writer: 
 
 /// Makes the metadata store respond again, and asserts that every entry up to `last` is confirmed and
 /// readable.
-async fn is_resolved(cluster: &Cluster, store: &Silent, mut writer: Writer, last: u64) {
-    store.speak();
+async fn is_resolved(cluster: &Cluster, store: &FaultyStore, mut writer: Writer, last: u64) {
+    store.recover_from_outage();
     append(&mut writer, last + 1..last + 2).await;
     let record = cluster.client.metadata(writer.id()).await.expect("metadata");
     assert_eq!(record.segments.len(), 2, "the ensemble change is stored exactly once");
@@ -104,9 +104,9 @@ async fn is_resolved(cluster: &Cluster, store: &Silent, mut writer: Writer, last
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_needs_a_new_bookie_is_acknowledged_while_its_place_is_in_doubt() {
+async fn entries_that_need_the_new_bookie_wait_while_the_ensemble_change_is_in_doubt() {
     let mut cluster = Cluster::start(4).await;
-    let store = Silent::over(&cluster.metadata);
+    let store = FaultyStore::over(&cluster.metadata);
     let client = Client::new(store.clone(), Environment::system(), ClientConfig::default()).await;
     let mut writer = client.expect("a client").create(all_of_two()).await.expect("a ledger");
     let number = leave_a_change_in_doubt(&mut cluster, &store, &mut writer).await;
@@ -120,9 +120,9 @@ async fn nothing_that_needs_a_new_bookie_is_acknowledged_while_its_place_is_in_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_bookies_that_stay_go_on_while_the_place_of_the_third_is_in_doubt() {
+async fn two_remaining_bookies_confirm_entries_while_the_ensemble_change_is_in_doubt() {
     let mut cluster = Cluster::start(4).await;
-    let store = Silent::over(&cluster.metadata);
+    let store = FaultyStore::over(&cluster.metadata);
     let client = Client::new(store.clone(), Environment::system(), ClientConfig::default()).await;
     let mut writer = client.expect("a client").create(options()).await.expect("a ledger");
     let number = leave_a_change_in_doubt(&mut cluster, &store, &mut writer).await;

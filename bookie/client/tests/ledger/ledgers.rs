@@ -105,7 +105,7 @@ async fn with_two_of_three_bookies_gone_nothing_is_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_deleted_and_foreign_ledgers_are_told_apart() {
+async fn empty_deleted_and_foreign_ledgers_are_distinguished() {
     let cluster = Cluster::start(3).await;
     let writer = cluster.client.create(options()).await.expect("a ledger");
     let id = writer.id();

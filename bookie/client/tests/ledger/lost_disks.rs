@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, append, failure, options, payload, payloads, read_all};
 use crate::proxy::ADD;
-use crate::replication::{assert_complete, impatient, is_marked, recovering, undamaged, until, written};
+use crate::replication::{assert_complete, is_marked, recovering, undamaged, until, without_delays, written};
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::Expect;
 use magnetar_common::{Environment, layout};
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Regression test: `forget` waited for replicas that no bookie could accept, so the cookie had to be deleted
 /// manually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_whose_disk_is_lost_comes_back_once_somebody_has_said_so() {
+async fn a_bookie_whose_disk_is_lost_rejoins_once_the_loss_is_confirmed() {
     let mut cluster = Cluster::start(3).await;
     let closed = written(&cluster, options(), 30).await;
     let mut open = cluster.client.create(options()).await.expect("a ledger");
@@ -51,7 +51,7 @@ async fn a_bookie_whose_disk_is_lost_comes_back_once_somebody_has_said_so() {
     );
     cluster.start_bookie(0).await;
 
-    let recovery = recovering(&cluster, 0, impatient()).await;
+    let recovery = recovering(&cluster, 0, without_delays()).await;
     for ledger in ledgers {
         until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
         let record = assert_complete(&cluster, ledger).await;
@@ -66,7 +66,7 @@ async fn a_bookie_whose_disk_is_lost_comes_back_once_somebody_has_said_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_said_of_lost_data_holds_for_these_data_only() {
+async fn a_loss_confirmation_applies_only_to_the_cookie_it_was_made_for() {
     let mut cluster = Cluster::start(3).await;
     let bookie = Bookies::id(0);
     cluster.stop(0).await;
@@ -78,8 +78,8 @@ async fn what_was_said_of_lost_data_holds_for_these_data_only() {
     cluster.lose_disk(0);
     let client = Cluster::client(&cluster.metadata).await;
     assert!(matches!(readmission::readmit(&client, &bookie).await, Ok(None)));
-    let stranger = magnetar_proto_bookkeeper::BookieId::new("stranger").expect("an id");
-    let unknown = readmission::allow(&cluster.metadata, &stranger).await.expect_err("unknown");
+    let outsider = magnetar_proto_bookkeeper::BookieId::new("stranger").expect("an id");
+    let unknown = readmission::allow(&cluster.metadata, &outsider).await.expect_err("unknown");
     assert!(unknown.to_string().ends_with("known bookies: bookie-0, bookie-1, bookie-2"), "{unknown}");
     assert!(names::cookie(&cluster.metadata, &bookie).await.is_ok());
 }
@@ -87,7 +87,7 @@ async fn what_was_said_of_lost_data_holds_for_these_data_only() {
 /// Regression test: one of three bookies had missed the fence and another had lost it with its disk. Together
 /// they formed an ack quorum for a writer that was paused while its ledger was closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_that_slept_since_its_ledger_was_closed_finds_no_quorum_of_forgetful_bookies() {
+async fn a_paused_writer_stays_fenced_after_a_bookie_loses_its_disk() {
     let mut cluster = Cluster::start(3).await;
     // The proxy makes the bookie that still has its data respond last.
     let slow = cluster.proxy(1).await;
@@ -116,12 +116,12 @@ async fn a_writer_that_slept_since_its_ledger_was_closed_finds_no_quorum_of_forg
 /// Regression test: Apache bookies with DbLedgerStorage never respond to the request for their entry list, so
 /// every repair attempt timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_never_tells_what_it_holds_is_given_everything() {
+async fn a_bookie_that_cannot_list_its_entries_receives_all_of_them() {
     let mut cluster = Cluster::start(3).await;
     let ledgers = [written(&cluster, options(), 40).await, written(&cluster, options(), 5).await];
     cluster.start_bookie(3).await;
     let mute = cluster.proxy(3).await;
-    mute.faults.tell_nothing();
+    mute.faults.drop_v3_requests();
     let one = LedgerOptions { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..options() };
     // This ledger is stored only on the bookie that cannot list its entries, so its repair must succeed
     // without another source.
@@ -139,7 +139,7 @@ async fn a_bookie_that_never_tells_what_it_holds_is_given_everything() {
     let clock = ManualClock::new();
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
-    let settings = Settings { copy_bytes_per_second: 0, ..impatient() };
+    let settings = Settings { copy_bytes_per_second: 0, ..without_delays() };
     let recovery = AutoRecovery::start(client, Bookies::id(1), settings, undamaged()).await.expect("started");
     for ledger in ledgers {
         until("replaced", async || {
@@ -162,18 +162,18 @@ async fn a_bookie_that_never_tells_what_it_holds_is_given_everything() {
 /// Regression test: entries of an older ledger with the same id were mistaken for replicas, and readers
 /// received another topic's messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_holds_an_older_ledger_of_the_same_number_is_given_no_copies() {
+async fn a_bookie_with_an_older_ledger_of_the_same_id_receives_no_replicas() {
     let mut cluster = Cluster::start(3).await;
     let ledger = written(&cluster, options(), 20).await;
     cluster.start_bookie(3).await;
     for entry in (0..20).map(EntryId) {
         let header = BodyHeader { ledger_id: ledger, entry_id: entry, last_add_confirmed: None, length: 7 };
-        cluster.give(&Bookies::id(3), &header, b"another").await;
+        cluster.write_directly(&Bookies::id(3), &header, b"another").await;
     }
     cluster.stop(0).await;
-    let recovery = recovering(&cluster, 1, impatient()).await;
-    let put_off = async || recovery.metrics().render().contains("replication_worker_ledgers_waiting 1");
-    until("the repair is postponed", put_off).await;
+    let recovery = recovering(&cluster, 1, without_delays()).await;
+    let is_postponed = async || recovery.metrics().render().contains("replication_worker_ledgers_waiting 1");
+    until("the repair is postponed", is_postponed).await;
     let record = cluster.client.metadata(ledger).await.expect("metadata");
     assert!(!record.last_segment().1.contains(&Bookies::id(3)), "{record:?}");
     cluster.start_bookie(4).await;

@@ -28,7 +28,7 @@ pub(crate) struct Faults {
     unknown: AtomicU64,
     /// Whether protocol version 3 requests are dropped, as Apache bookies with DbLedgerStorage drop requests
     /// for entry lists.
-    mute: AtomicBool,
+    drops_v3: AtomicBool,
     /// Number of requests received, indexed by opcode.
     seen: [AtomicU64; 8],
 }
@@ -43,8 +43,8 @@ impl Faults {
         self.unknown.store(u64::from(opcode), Ordering::SeqCst);
     }
 
-    pub(crate) fn tell_nothing(&self) {
-        self.mute.store(true, Ordering::SeqCst);
+    pub(crate) fn drop_v3_requests(&self) {
+        self.drops_v3.store(true, Ordering::SeqCst);
     }
 
     pub(crate) fn seen(&self, opcode: u8) -> u64 {
@@ -133,7 +133,7 @@ async fn requests(
                 from.read_exact(&mut frame[head.len()..]).await?;
                 // A version 3 request starts with 0x0a, the tag of protobuf field 1. Version 2 packets start
                 // with 0 or 2.
-                if head[4] == 0x0a && faults.mute.load(Ordering::SeqCst) {
+                if head[4] == 0x0a && faults.drops_v3.load(Ordering::SeqCst) {
                     continue;
                 }
                 let opcode = usize::from(head[5]).min(7);

@@ -7,7 +7,7 @@ use magnetar_proto_base::ids::EntryId;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_copy_is_reported_and_never_given() {
+async fn a_corrupt_replica_is_reported_and_never_returned() {
     let cluster = Cluster::start(3).await;
     let mut writer = cluster.client.create(options()).await.expect("a ledger");
     let id = writer.id();
@@ -60,7 +60,7 @@ async fn a_damaged_copy_is_reported_and_never_given() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_entries_come_with_one_request_and_one_by_one_from_a_bookie_that_knows_no_batches() {
+async fn reads_are_batched_and_fall_back_to_single_reads_on_old_bookies() {
     let cluster = Cluster::start(1).await;
     let proxy = cluster.proxy(0).await;
     let client = Cluster::client(&cluster.metadata).await;

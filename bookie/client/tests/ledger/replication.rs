@@ -1,7 +1,7 @@
 //! Tests re-replication with real bookies and an in-memory metadata store.
 
 use crate::cluster::{Cluster, append, options, payloads, read_all};
-use crate::silent::Silent;
+use crate::silent::FaultyStore;
 use magnetar_common::Environment;
 use magnetar_common::clock::{Clock, ManualClock, SystemClock};
 use magnetar_common::layout;
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Returns settings under which a lost bookie's ledgers are repaired without any delay.
-pub(crate) fn impatient() -> Settings {
+pub(crate) fn without_delays() -> Settings {
     Settings {
         lost_bookie_delay: Duration::ZERO,
         open_ledger_grace: Duration::ZERO,
@@ -89,7 +89,7 @@ pub(crate) async fn assert_complete(cluster: &Cluster, ledger: LedgerId) -> Ledg
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_lost_bookie_held_is_copied_and_abandoned_ledgers_are_closed() {
+async fn a_lost_bookie_is_re_replicated_and_abandoned_ledgers_are_closed() {
     let mut cluster = Cluster::start(3).await;
     let striped = LedgerOptions { write_quorum: 2, ..options() };
     let full = written(&cluster, options(), 150).await;
@@ -100,8 +100,8 @@ async fn what_a_lost_bookie_held_is_copied_and_abandoned_ledgers_are_closed() {
     append(&mut abandoned, 0..20).await;
     let ledgers = [full, striped, empty, abandoned.id()];
     drop(abandoned);
-    let recovery = recovering(&cluster, 1, impatient()).await;
-    let other = recovering(&cluster, 2, impatient()).await;
+    let recovery = recovering(&cluster, 1, without_delays()).await;
+    let other = recovering(&cluster, 2, without_delays()).await;
     cluster.stop(0).await;
     let lost = Bookies::id(0);
     until("marked", async || is_marked(&cluster.metadata, full).await).await;
@@ -135,9 +135,9 @@ async fn a_writer_keeps_its_ledger_until_there_are_bookies_for_the_next() {
     let ledger = writer.id();
     append(&mut writer, 0..10).await;
     cluster.stop(0).await;
-    let recovery = recovering(&cluster, 1, impatient()).await;
-    let put_off = async || recovery.metrics().render().contains("replication_worker_ledgers_waiting 1");
-    until("the repair is postponed", put_off).await;
+    let recovery = recovering(&cluster, 1, without_delays()).await;
+    let is_postponed = async || recovery.metrics().render().contains("replication_worker_ledgers_waiting 1");
+    until("the repair is postponed", is_postponed).await;
     append(&mut writer, 10..20).await;
     let record = cluster.client.metadata(ledger).await.expect("metadata");
     assert_eq!(record.state, LedgerState::Open);
@@ -153,19 +153,19 @@ async fn a_writer_keeps_its_ledger_until_there_are_bookies_for_the_next() {
 /// Regression test: a bookie that was shutting down still reported all its entries. The mark was removed, and
 /// the ledger was not checked again for an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_left_unheard_and_still_answers_is_replaced() {
+async fn an_unregistered_bookie_that_still_responds_is_replaced_despite_a_missed_event() {
     let mut cluster = Cluster::start(3).await;
     let ledger = written(&cluster, options(), 20).await;
     let lost = Bookies::id(0);
-    let deaf = Silent::over(&cluster.metadata);
-    deaf.tell_nothing_of_bookies();
+    let deaf = FaultyStore::over(&cluster.metadata);
+    deaf.suppress_bookie_events();
     cluster.start_bookie(3).await;
     let client = Cluster::client(&(deaf as SharedMetadata)).await;
     cluster.metadata.delete(&layout::bookie(&lost), Expect::Any).await.expect("unregistered");
     let mark = Mark { replicas: [lost.as_str().to_owned()].into(), ..Mark::default() };
     cluster.metadata.put(&mark_path(ledger), mark.encode().into(), Expect::Missing).await.expect("marked");
     let recovery =
-        AutoRecovery::start(client, Bookies::id(1), impatient(), undamaged()).await.expect("started");
+        AutoRecovery::start(client, Bookies::id(1), without_delays(), undamaged()).await.expect("started");
     until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
     until("the unregistered bookie still responds", async || cluster.holds(0, ledger, 7).await).await;
     assert!(!names(&cluster, ledger, &lost).await, "replaced");
@@ -174,16 +174,16 @@ async fn a_bookie_that_left_unheard_and_still_answers_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_nobody_can_give_stays_marked_until_its_bookie_is_back() {
+async fn a_ledger_without_a_readable_replica_stays_marked_until_its_bookie_returns() {
     let mut cluster = Cluster::start(2).await;
     let one = LedgerOptions { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..options() };
     let ledger = written(&cluster, one, 10).await;
     let before = cluster.client.metadata(ledger).await.expect("metadata");
     let holder = usize::from(before.last_segment().1[0] == Bookies::id(1));
-    let recovery = recovering(&cluster, 1 - holder, impatient()).await;
+    let recovery = recovering(&cluster, 1 - holder, without_delays()).await;
     cluster.stop(holder).await;
     let tried = "replication_worker_NUM_ENTRIES_UNABLE_TO_READ_FOR_REPLICATION 0";
-    until("tried", async || !recovery.metrics().render().contains(tried)).await;
+    until("a repair was attempted", async || !recovery.metrics().render().contains(tried)).await;
     assert!(is_marked(&cluster.metadata, ledger).await);
     assert_eq!(cluster.client.metadata(ledger).await, Ok(before.clone()));
     cluster.start_bookie(holder).await;
@@ -195,7 +195,7 @@ async fn what_nobody_can_give_stays_marked_until_its_bookie_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_bookie_under_its_old_name_gets_back_what_it_lost_and_denies_nothing_before() {
+async fn a_wiped_bookie_rejoins_only_after_recovery_and_gets_its_entries_back() {
     let mut cluster = Cluster::start(3).await;
     let closed = written(&cluster, options(), 30).await;
     let mut open = cluster.client.create(options()).await.expect("a ledger");
@@ -223,7 +223,7 @@ async fn a_wiped_bookie_under_its_old_name_gets_back_what_it_lost_and_denies_not
     cluster.start_bookie(1).await;
     // A restarted bookie is a new process, so it gets a new client without a history of failed connections.
     let client = Cluster::client(&cluster.metadata).await;
-    cluster.start_bookie_if(0, welcome(client)).await.expect("welcome");
+    cluster.start_bookie_if(0, welcome(client)).await.expect("the bookie may rejoin");
     let record = cluster.client.metadata(open_id).await.expect("metadata");
     assert!(
         matches!(record.state, LedgerState::Closed { .. }),
@@ -232,7 +232,7 @@ async fn a_wiped_bookie_under_its_old_name_gets_back_what_it_lost_and_denies_not
     assert!(open.append(payloads(1).remove(0)).is_ok(), "the writer has not noticed the fence yet");
     crate::cluster::failure(&mut open).await;
 
-    let recovery = recovering(&cluster, 0, impatient()).await;
+    let recovery = recovering(&cluster, 0, without_delays()).await;
     for ledger in [closed, open_id] {
         until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
         let record = assert_complete(&cluster, ledger).await;
@@ -247,25 +247,27 @@ async fn a_wiped_bookie_under_its_old_name_gets_back_what_it_lost_and_denies_not
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_is_emptied_while_it_serves() {
+async fn a_bookie_is_drained_while_it_serves() {
     let mut cluster = Cluster::start(4).await;
     let leaving = Bookies::id(0);
     let mut ledgers = Vec::new();
     for _ in 0..6 {
         ledgers.push(written(&cluster, options(), 20).await);
     }
-    let recovery = recovering(&cluster, 0, impatient()).await;
+    let recovery = recovering(&cluster, 0, without_delays()).await;
     let clock = Environment::system().clock;
-    drain::request(&cluster.metadata, &leaving).await.expect("asked");
+    drain::request(&cluster.metadata, &leaving).await.expect("the store responds");
     let mut draining = recovery.draining();
-    draining.wait_for(|wanted| *wanted).await.expect("told");
+    draining.wait_for(|wanted| *wanted).await.expect("the status is readable");
     cluster.bookie(0).set_draining(true);
     until("empty", async || {
-        drain::progress(&cluster.metadata, &clock, &leaving).await.expect("told").is_done()
+        drain::progress(&cluster.metadata, &clock, &leaving).await.expect("the status is readable").is_done()
     })
     .await;
-    until("no ledger is marked", async || status(&cluster.metadata).await.expect("told").marked.is_empty())
-        .await;
+    until("no ledger is marked", async || {
+        status(&cluster.metadata).await.expect("the status is readable").marked.is_empty()
+    })
+    .await;
     for ledger in ledgers {
         assert_complete(&cluster, ledger).await;
     }
@@ -281,15 +283,15 @@ async fn a_bookie_is_emptied_while_it_serves() {
 /// Regression test: a reader with outdated metadata failed after re-replication had moved the entries to
 /// other bookies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_from_before_finds_what_was_moved_when_its_old_bookies_are_gone() {
+async fn a_reader_with_stale_metadata_finds_re_replicated_entries() {
     let mut cluster = Cluster::start(2).await;
     let one = LedgerOptions { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..options() };
     let ledger = written(&cluster, one, 20).await;
     let reader = cluster.client.open(ledger, b"").await.expect("closed");
     let record = cluster.client.metadata(ledger).await.expect("metadata");
     let holder = usize::from(record.last_segment().1[0] == Bookies::id(1));
-    let recovery = recovering(&cluster, 1 - holder, impatient()).await;
-    drain::request(&cluster.metadata, &Bookies::id(holder)).await.expect("asked");
+    let recovery = recovering(&cluster, 1 - holder, without_delays()).await;
+    drain::request(&cluster.metadata, &Bookies::id(holder)).await.expect("the store responds");
     until("moved", async || !names(&cluster, ledger, &Bookies::id(holder)).await).await;
     recovery.stop().await;
     cluster.stop(holder).await;
@@ -297,25 +299,25 @@ async fn a_reader_from_before_finds_what_was_moved_when_its_old_bookies_are_gone
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_that_names_a_bookie_without_the_entries_is_found_out() {
+async fn the_integrity_check_detects_missing_entries() {
     let cluster = Cluster::start(4).await;
     let ledger = written(&cluster, options(), 25).await;
     let mut record = cluster.client.metadata(ledger).await.expect("metadata");
-    let stranger = (0..4).find(|number| !record.last_segment().1.contains(&Bookies::id(*number)));
-    let stranger = stranger.expect("one of the four bookies is outside the ensemble");
-    record.segments.last_entry().expect("a segment").get_mut()[1] = Bookies::id(stranger);
+    let outsider = (0..4).find(|number| !record.last_segment().1.contains(&Bookies::id(*number)));
+    let outsider = outsider.expect("one of the four bookies is outside the ensemble");
+    record.segments.last_entry().expect("a segment").get_mut()[1] = Bookies::id(outsider);
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
-    assert!(!cluster.holds(stranger, ledger, 7).await);
+    assert!(!cluster.holds(outsider, ledger, 7).await);
 
     let clock = ManualClock::new();
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
-    let settings = Settings { integrity_interval: Duration::from_secs(60), ..impatient() };
+    let settings = Settings { integrity_interval: Duration::from_secs(60), ..without_delays() };
     let recovery =
-        AutoRecovery::start(client, Bookies::id(stranger), settings, undamaged()).await.expect("started");
+        AutoRecovery::start(client, Bookies::id(outsider), settings, undamaged()).await.expect("started");
     until("copied", async || {
         clock.advance(Duration::from_millis(200));
-        cluster.holds(stranger, ledger, 24).await
+        cluster.holds(outsider, ledger, 24).await
     })
     .await;
     until("unmarked", async || {
@@ -330,15 +332,15 @@ async fn a_record_that_names_a_bookie_without_the_entries_is_found_out() {
 /// Regression test: an integrity check that could not list the bookie's entries counted as complete, and was
 /// not repeated for a day.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_cannot_tell_what_it_holds_is_asked_again_soon() {
+async fn an_inconclusive_integrity_check_is_retried_soon() {
     let cluster = Cluster::start(4).await;
     let ledger = written(&cluster, options(), 25).await;
     let mut record = cluster.client.metadata(ledger).await.expect("metadata");
-    let stranger = (0..4).find(|number| !record.last_segment().1.contains(&Bookies::id(*number)));
-    let stranger = stranger.expect("one of the four bookies is outside the ensemble");
-    record.segments.last_entry().expect("a segment").get_mut()[1] = Bookies::id(stranger);
+    let outsider = (0..4).find(|number| !record.last_segment().1.contains(&Bookies::id(*number)));
+    let outsider = outsider.expect("one of the four bookies is outside the ensemble");
+    record.segments.last_entry().expect("a segment").get_mut()[1] = Bookies::id(outsider);
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
-    let key = layout::bookie(&Bookies::id(stranger));
+    let key = layout::bookie(&Bookies::id(outsider));
     let registration = cluster.metadata.get(&key).await.expect("read").expect("registered");
     cluster.metadata.delete(&key, Expect::Any).await.expect("the bookie's registration can be deleted");
 
@@ -349,7 +351,7 @@ async fn a_bookie_that_cannot_tell_what_it_holds_is_asked_again_soon() {
     let day = Duration::from_secs(24 * 3600);
     let settings = Settings { integrity_interval: day, lost_bookie_delay: day, ..Settings::default() };
     let recovery =
-        AutoRecovery::start(client, Bookies::id(stranger), settings, undamaged()).await.expect("started");
+        AutoRecovery::start(client, Bookies::id(outsider), settings, undamaged()).await.expect("started");
     let checked = "bookie_integrity_LEDGERS_CHECKED 0\n";
     until("an integrity check has run", async || {
         clock.advance(Duration::from_secs(1));
@@ -361,7 +363,7 @@ async fn a_bookie_that_cannot_tell_what_it_holds_is_asked_again_soon() {
     cluster.metadata.put_ephemeral(&key, registration.bytes, Expect::Missing, lease).await.expect("put");
     until("copied", async || {
         clock.advance(Duration::from_millis(100));
-        cluster.holds(stranger, ledger, 24).await
+        cluster.holds(outsider, ledger, 24).await
     })
     .await;
     recovery.stop().await;
@@ -386,15 +388,16 @@ async fn an_entry_that_a_bookie_finds_damaged_gets_a_good_copy_from_the_others()
     let clock = ManualClock::new();
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
-    let recovery = AutoRecovery::start(client, Bookies::id(0), impatient(), damaged).await.expect("started");
+    let recovery =
+        AutoRecovery::start(client, Bookies::id(0), without_delays(), damaged).await.expect("started");
     until("the corrupt entry is readable again", async || cluster.holds(0, ledger, 17).await).await;
-    let mended = async |count: u64| {
+    let repaired = async |count: u64| {
         clock.advance(Duration::from_millis(100));
         recovery.metrics().render().contains(&format!("ENTRIES_MENDED {count}\n"))
     };
-    until("told", async || mended(1).await).await;
+    until("the repair is counted", async || repaired(1).await).await;
     // A new copy id simulates that the repaired entry has become corrupt too.
     copies.store(2, Ordering::Relaxed);
-    until("the entry is repaired a second time", async || mended(2).await).await;
+    until("the entry is repaired a second time", async || repaired(2).await).await;
     recovery.stop().await;
 }

@@ -60,7 +60,7 @@ async fn an_empty_ledger_made_after_a_restore_stays_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_leap_though_the_first_ledgers_since_the_backup_are_deleted() {
+async fn a_new_id_range_starts_even_if_the_first_ledgers_since_the_backup_are_deleted() {
     let mut cluster = Cluster::start(3).await;
     let backup = cluster.backup().await;
     // Allocating ids without using them simulates ledgers that were deleted and garbage-collected on every
@@ -86,7 +86,7 @@ async fn ids_that_others_take_at_the_same_time_are_no_sign_of_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ledger_whose_number_no_bookie_was_asked_about_is_never_made() {
+async fn a_ledger_with_an_unchecked_id_is_never_created() {
     let cluster = Cluster::start(3).await;
     let asked = cluster.client.create(options()).await.expect("a ledger").id();
     let draft = cluster.client.draft(LedgerId(asked.0 + 7), options()).expect("there are enough bookies");
@@ -95,17 +95,17 @@ async fn a_ledger_whose_number_no_bookie_was_asked_about_is_never_made() {
 }
 
 /// Returns a writer whose only spare bookie holds an entry of a different ledger with the same id.
-async fn with_a_namesake(cluster: &Cluster, options: LedgerOptions) -> Writer {
+async fn with_conflicting_spare(cluster: &Cluster, options: LedgerOptions) -> Writer {
     let mut writer = cluster.client.create(options).await.expect("a ledger");
     append(&mut writer, 0..10).await;
     for spare in cluster.spares_of(writer.id()).await {
-        give(cluster, &spare, writer.id(), 3, &foreign(3)).await;
+        write_directly(cluster, &spare, writer.id(), 3, &foreign(3)).await;
     }
     writer
 }
 
 /// Writes one entry directly to a bookie, with the ledger length that the preceding test payloads add up to.
-async fn give(
+async fn write_directly(
     cluster: &Cluster,
     bookie: &magnetar_proto_bookkeeper::BookieId,
     ledger_id: LedgerId,
@@ -115,13 +115,13 @@ async fn give(
     let length = payloads(entry).iter().map(|before| before.len() as u64).sum::<u64>() + payload.len() as u64;
     let last_add_confirmed = entry.checked_sub(1).map(EntryId);
     let header = BodyHeader { ledger_id, entry_id: EntryId(entry), last_add_confirmed, length };
-    cluster.give(bookie, &header, payload).await;
+    cluster.write_directly(bookie, &header, payload).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_bookie_takes_a_failed_ones_place_that_holds_another_ledger_of_that_number() {
+async fn a_bookie_with_another_ledger_of_the_same_id_is_never_a_replacement() {
     let mut cluster = Cluster::start(4).await;
-    let mut writer = with_a_namesake(&cluster, options()).await;
+    let mut writer = with_conflicting_spare(&cluster, options()).await;
     let refused = cluster.spares_of(writer.id()).await;
     cluster.stop_first_of(&writer).await;
     append(&mut writer, 10..20).await;
@@ -141,7 +141,7 @@ async fn no_bookie_takes_a_failed_ones_place_that_holds_another_ledger_of_that_n
 async fn without_another_bookie_a_writer_ends_rather_than_mix_two_ledgers() {
     let mut cluster = Cluster::start(3).await;
     let both = LedgerOptions { ensemble: 2, write_quorum: 2, ack_quorum: 2, ..options() };
-    let mut writer = with_a_namesake(&cluster, both).await;
+    let mut writer = with_conflicting_spare(&cluster, both).await;
     cluster.stop_first_of(&writer).await;
     writer.append(payload(10)).expect("open");
     assert!(matches!(failure(&mut writer).await, LedgerError::NotEnoughBookies { .. }));
@@ -154,7 +154,7 @@ async fn to_be_recovered_elsewhere(cluster: &mut Cluster) -> LedgerId {
     let mut writer = cluster.client.create(both).await.expect("a ledger");
     append(&mut writer, 0..10).await;
     let record = cluster.client.metadata(writer.id()).await.expect("metadata");
-    give(cluster, &record.last_segment().1[1], writer.id(), 10, &payload(10)).await;
+    write_directly(cluster, &record.last_segment().1[1], writer.id(), 10, &payload(10)).await;
     cluster.stop_first_of(&writer).await;
     writer.id()
 }
@@ -164,7 +164,7 @@ async fn a_recovery_goes_on_where_an_earlier_one_has_left_copies() {
     let mut cluster = Cluster::start(3).await;
     let id = to_be_recovered_elsewhere(&mut cluster).await;
     let third = cluster.spares_of(id).await.remove(0);
-    give(&cluster, &third, id, 10, &payload(10)).await;
+    write_directly(&cluster, &third, id, 10, &payload(10)).await;
     assert_eq!(recovered(&cluster, id).await, payloads(11));
     assert!(cluster.spares_of(id).await.is_empty());
 }
@@ -174,7 +174,7 @@ async fn a_recovery_writes_nothing_to_a_bookie_that_holds_another_ledger_of_that
     let mut cluster = Cluster::start(3).await;
     let id = to_be_recovered_elsewhere(&mut cluster).await;
     let third = cluster.spares_of(id).await.remove(0);
-    give(&cluster, &third, id, 10, &foreign(10)).await;
+    write_directly(&cluster, &third, id, 10, &foreign(10)).await;
     let refused = cluster.client.recover(id, b"").await.err();
     assert!(matches!(refused, Some(LedgerError::NotEnoughBookies { .. })), "{refused:?}");
     // After the stopped bookie restarts, recovery returns exactly the ledger's own entries.

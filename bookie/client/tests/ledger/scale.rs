@@ -26,7 +26,7 @@ use magnetar_test_bookies::Bookies;
 use tokio::sync::Notify;
 
 use crate::metered::Metered;
-use crate::replication::{impatient, undamaged};
+use crate::replication::{undamaged, without_delays};
 
 const RACKS: usize = 30;
 const LEDGERS: u64 = 10_000;
@@ -141,7 +141,7 @@ impl World {
     async fn lose_a_rack(&self, workers: impl Iterator<Item = usize>) -> usize {
         let lost: BTreeSet<_> = (0..count()).step_by(RACKS).map(Bookies::id).collect();
         let (concerned, clock) = (self.fill(&lost).await, &self.env.clock);
-        let running = self.start(workers, impatient()).await;
+        let running = self.start(workers, without_delays()).await;
         // These watches simulate the garbage collector of each bookie.
         let _watches: Vec<_> = running.iter().map(|_| self.store.watch("/ledgers/")).collect();
         clock.sleep(Duration::from_secs(5)).await;
@@ -181,7 +181,7 @@ fn workers_share_the_ledgers_of_a_lost_rack_instead_of_contending_for_each() {
 }
 
 #[test]
-fn one_worker_mends_the_shares_of_bookies_that_run_none() {
+fn one_worker_repairs_the_shares_of_bookies_that_run_none() {
     simulate(async |world| assert_eq!(world.lose_a_rack(1..2).await, 5));
 }
 

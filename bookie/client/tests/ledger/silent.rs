@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-pub(crate) struct Silent {
+pub(crate) struct FaultyStore {
     inner: SharedMetadata,
     reads: AtomicBool,
     writes: AtomicBool,
@@ -20,14 +20,14 @@ pub(crate) struct Silent {
     pub(crate) lost_answer: Notify,
 }
 
-impl Silent {
+impl FaultyStore {
     pub(crate) fn over(inner: &SharedMetadata) -> Arc<Self> {
         let [reads, writes, bookies] = std::array::from_fn(|_| AtomicBool::new(false));
         Arc::new(Self { inner: inner.clone(), reads, writes, bookies, lost_answer: Notify::new() })
     }
 
     /// Makes all reads and writes fail without being applied.
-    pub(crate) fn silence(&self) {
+    pub(crate) fn start_outage(&self) {
         self.reads.store(true, Ordering::SeqCst);
         self.writes.store(true, Ordering::SeqCst);
     }
@@ -38,11 +38,11 @@ impl Silent {
     }
 
     /// Suppresses bookie registration events for watches that are created after this call.
-    pub(crate) fn tell_nothing_of_bookies(&self) {
+    pub(crate) fn suppress_bookie_events(&self) {
         self.bookies.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn speak(&self) {
+    pub(crate) fn recover_from_outage(&self) {
         self.reads.store(false, Ordering::SeqCst);
         self.writes.store(false, Ordering::SeqCst);
     }
@@ -53,7 +53,7 @@ impl Silent {
     }
 }
 
-impl MetadataStore for Silent {
+impl MetadataStore for FaultyStore {
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Value>>> {
         Box::pin(async move {
             Self::check(&self.reads)?;

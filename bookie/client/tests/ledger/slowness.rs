@@ -3,7 +3,7 @@
 
 use crate::cluster::{Cluster, append, confirmed, options, payload, payloads, read_all};
 use crate::proxy::ADD;
-use crate::silent::Silent;
+use crate::silent::FaultyStore;
 use bytes::Bytes;
 use magnetar_common::Environment;
 use magnetar_ledger::protocol::slow_bookies::SlowConfig;
@@ -59,7 +59,7 @@ async fn a_slow_bookie_is_replaced_and_comes_back_once_it_is_quick_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_hanging_bookie_holds_on_to_is_bounded_and_stops_nobody() {
+async fn a_hanging_bookie_holds_bounded_memory_and_blocks_no_writer() {
     let cluster = Cluster::start(3).await;
     let victim = BookieId::new("bookie-1").expect("an id");
     let proxy = cluster.proxy_before(&victim).await;
@@ -77,20 +77,20 @@ async fn what_a_hanging_bookie_holds_on_to_is_bounded_and_stops_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_goes_on_without_a_failed_bookie_while_the_metadata_store_is_silent() {
+async fn a_writer_continues_without_a_failed_bookie_while_the_metadata_store_is_down() {
     let mut cluster = Cluster::start(4).await;
-    let store = Silent::over(&cluster.metadata);
+    let store = FaultyStore::over(&cluster.metadata);
     let client =
         Client::new(store.clone(), Environment::system(), ClientConfig::default()).await.expect("a client");
     let mut writer = client.create(options()).await.expect("a ledger");
     append(&mut writer, 0..10).await;
-    store.silence();
+    store.start_outage();
     cluster.stop_first_of(&writer).await;
     append(&mut writer, 10..100).await;
     assert_eq!(ensemble(&cluster.client, &writer).await.len(), 3);
     assert_eq!(cluster.client.metadata(writer.id()).await.expect("metadata").segments.len(), 1);
     // The failed bookie is replaced once the metadata store responds again.
-    store.speak();
+    store.recover_from_outage();
     let mut number = 100;
     while cluster.client.metadata(writer.id()).await.expect("metadata").segments.len() < 2 {
         append(&mut writer, number..number + 1).await;
@@ -100,15 +100,15 @@ async fn a_writer_goes_on_without_a_failed_bookie_while_the_metadata_store_is_si
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn adds_wait_for_a_change_that_cannot_be_recorded_up_to_a_bound_and_go_on_by_themselves() {
+async fn adds_queue_up_to_a_limit_during_a_blocked_ensemble_change_and_then_resume() {
     let mut cluster = Cluster::start(4).await;
-    let store = Silent::over(&cluster.metadata);
+    let store = FaultyStore::over(&cluster.metadata);
     let config = ClientConfig { ledger_bytes_max: 1_000, ..ClientConfig::default() };
     let client = Client::new(store.clone(), Environment::system(), config).await.expect("a client");
     let two = LedgerOptions { ensemble: 2, write_quorum: 2, ack_quorum: 2, ..options() };
     let mut writer = client.create(two).await.expect("a ledger");
     append(&mut writer, 0..10).await;
-    store.silence();
+    store.start_outage();
     // Every entry needs both bookies, so stopping one forces an ensemble change.
     cluster.stop_first_of(&writer).await;
     let mut number = 10;
@@ -132,7 +132,7 @@ async fn adds_wait_for_a_change_that_cannot_be_recorded_up_to_a_bound_and_go_on_
     };
     assert_eq!(refused.payload, payload(number), "a rejected append returns its payload");
     assert!((900..=1_000).contains(&in_flight_bytes), "{in_flight_bytes}");
-    store.speak();
+    store.recover_from_outage();
     loop {
         match writer.next().await {
             Event::Confirmed { last } if last.0 == number - 1 => break,

@@ -53,9 +53,9 @@ async fn a_ledger_is_written_read_and_recovered_over_mutual_tls() {
     assert_eq!(read_all(&reader, 999).await, payloads(1_000));
 
     // The bookies reject both plaintext connections and TLS connections without a client certificate.
-    let stranger = TlsClientConfig { identity: None, ..trusted };
-    let stranger = ClientConfig { tls: Some(stranger), ..ClientConfig::default() };
-    for config in [ClientConfig::default(), stranger] {
+    let outsider = TlsClientConfig { identity: None, ..trusted };
+    let outsider = ClientConfig { tls: Some(outsider), ..ClientConfig::default() };
+    for config in [ClientConfig::default(), outsider] {
         let client = Cluster::client_with(&cluster.metadata, config).await;
         let error = client.open(id, b"").await.expect("closed").read(EntryId(0), EntryId(0), 1).await.err();
         assert!(matches!(error, Some(LedgerError::Unreadable { .. })), "{error:?}");
@@ -64,7 +64,7 @@ async fn a_ledger_is_written_read_and_recovered_over_mutual_tls() {
 
 /// Requests for entry lists, like those for free space, open their own connections, which must use TLS too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_bookies_hold_is_asked_for_over_tls_too() {
+async fn entry_lists_are_requested_over_tls_too() {
     let dir = tempfile::tempdir().expect("a directory");
     let (cluster, tls) = secured(dir.path()).await;
     let manual = ManualClock::new();
@@ -78,15 +78,15 @@ async fn what_bookies_hold_is_asked_for_over_tls_too() {
     writer.close().await.expect("closed");
     // The test edits the metadata to list a bookie that has no entries of the ledger.
     let mut record = client.metadata(ledger).await.expect("metadata");
-    let stranger = (0..3)
+    let outsider = (0..3)
         .map(Bookies::id)
         .find(|id| !record.last_segment().1.contains(id))
         .expect("one bookie is outside the ensemble");
-    record.segments.last_entry().expect("a segment").get_mut()[1] = stranger.clone();
+    record.segments.last_entry().expect("a segment").get_mut()[1] = outsider.clone();
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
     let settings = Settings { integrity_interval: Duration::from_secs(60), ..Settings::default() };
     let recovery =
-        AutoRecovery::start(client, stranger, settings, Box::new(Vec::new)).await.expect("started");
+        AutoRecovery::start(client, outsider, settings, Box::new(Vec::new)).await.expect("started");
     let clock = SystemClock::default();
     let told = async {
         while !recovery.metrics().render().contains("bookie_integrity_LEDGERS_LACKING 1\n") {
@@ -101,7 +101,7 @@ async fn what_bookies_hold_is_asked_for_over_tls_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_wants_tls_never_speaks_in_clear() {
+async fn a_tls_client_never_falls_back_to_plaintext() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start(3).await;
     let tls = TlsClientConfig { ca: certificate(dir.path(), "server").certificate, identity: None };

@@ -61,7 +61,7 @@ impl World {
 }
 
 #[test]
-fn a_bookie_far_slower_than_its_peers_is_set_aside_within_about_a_second() {
+fn a_bookie_far_slower_than_its_peers_is_quarantined_within_about_a_second() {
     let mut world = World::new(&["a", "b", "c", "d"]);
     let (verdict, took) = world.until_verdict(&[("a", 4), ("b", 6), ("c", 500)]);
     let (latency, peers) = (MS * 500, MS * 4);
@@ -71,7 +71,7 @@ fn a_bookie_far_slower_than_its_peers_is_set_aside_within_about_a_second() {
 }
 
 #[test]
-fn nobody_is_slow_when_all_are_or_when_it_is_a_matter_of_milliseconds() {
+fn no_bookie_is_quarantined_if_all_are_slow_or_latency_is_below_the_floor() {
     let mut world = World::new(&["a", "b", "c"]);
     for _ in 0..100 {
         assert_eq!(world.window(&[("a", 500), ("b", 450), ("c", 900)]), []);
@@ -82,7 +82,7 @@ fn nobody_is_slow_when_all_are_or_when_it_is_a_matter_of_milliseconds() {
 }
 
 #[test]
-fn a_hiccup_is_no_verdict() {
+fn a_brief_latency_spike_does_not_cause_a_quarantine() {
     let mut world = World::new(&["a", "b", "c"]);
     for _ in 0..50 {
         for _ in 0..3 {
@@ -93,7 +93,7 @@ fn a_hiccup_is_no_verdict() {
 }
 
 #[test]
-fn it_comes_back_after_three_quick_probes_in_a_row_and_not_before() {
+fn a_bookie_is_readmitted_only_after_three_consecutive_fast_probes() {
     let mut world = World::new(&["a", "b", "c", "d"]);
     world.until_verdict(&[("a", 4), ("b", 6), ("c", 500)]);
     assert_eq!(world.probe_until_readmitted("c", None), 100);
@@ -105,7 +105,7 @@ fn it_comes_back_after_three_quick_probes_in_a_row_and_not_before() {
 }
 
 #[test]
-fn one_that_relapses_must_prove_itself_for_longer() {
+fn a_second_quarantine_requires_more_fast_probes() {
     let mut world = World::new(&["a", "b", "c", "d"]);
     for probes in [3, 6, 12] {
         world.now += Duration::from_secs(5);
@@ -115,7 +115,7 @@ fn one_that_relapses_must_prove_itself_for_longer() {
 }
 
 #[test]
-fn at_most_a_third_is_set_aside_and_one_at_a_time() {
+fn at_most_a_third_of_the_bookies_are_quarantined_one_at_a_time() {
     let names = ["a", "b", "c", "d", "e", "f", "g"];
     let mut world = World::new(&names);
     let load: Vec<_> = names.iter().map(|name| (*name, if *name < "e" { 5 } else { 500 })).collect();
@@ -133,7 +133,7 @@ fn at_most_a_third_is_set_aside_and_one_at_a_time() {
 }
 
 #[test]
-fn one_that_is_no_longer_registered_is_forgotten() {
+fn an_unregistered_bookie_is_forgotten() {
     let mut world = World::new(&["a", "b", "c"]);
     world.until_verdict(&[("a", 4), ("b", 6), ("c", 500)]);
     world.registered.retain(|name| *name != "c");
@@ -142,7 +142,7 @@ fn one_that_is_no_longer_registered_is_forgotten() {
 }
 
 #[test]
-fn ledgers_replace_a_slow_bookie_at_a_pace() {
+fn replacements_of_a_slow_bookie_are_rate_limited() {
     let mut world = World::new(&["a", "b", "c"]);
     let leaves = (0..1_000).filter(|ms| world.machine.may_replace(MS * *ms)).count();
     assert_eq!(leaves, 50);
