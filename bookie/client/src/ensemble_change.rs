@@ -98,6 +98,10 @@ pub(crate) async fn change(
         };
         match metadata::update(client.metadata_store(), id, current, change).await {
             Ok(current) => {
+                // `change_ensemble` has checked this metadata, so only a bug here can break the assertions.
+                let (start, stored) = current.metadata.last_segment();
+                assert!(start <= first_entry, "the new ensemble must cover every unconfirmed entry");
+                debug_assert_eq!(stored, ensemble, "the writer must switch to the ensemble that it chose");
                 awaits.store(false, Ordering::Relaxed);
                 return ChangeOutcome::Stored { current, slots };
             }

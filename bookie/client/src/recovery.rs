@@ -100,7 +100,13 @@ impl<'a> RecoveryAttempt<'a> {
                         let last_segment = &last_segment;
                         answers.push(async move { (slot, entry, last_segment.read_from(slot, entry).await) });
                     }
-                    Action::Send { slot, entry } => self.sending.send(slot, entry),
+                    Action::Send { slot, entry } => {
+                        assert!(
+                            machine.is_fenced(),
+                            "recovery must fence the old writer before it rewrites entries"
+                        );
+                        self.sending.send(slot, entry);
+                    }
                     Action::Replace { first_entry, failed, required } => {
                         let changed = self.replace(record, first_entry, failed, required).await;
                         machine.tell_writer(|writer| match changed {
@@ -150,6 +156,9 @@ impl<'a> RecoveryAttempt<'a> {
         if changed.is_empty() {
             return None;
         }
+        let previous_start =
+            self.segments.last_key_value().map_or(record.last_segment().0, |(start, _)| *start);
+        assert!(first_entry >= previous_start, "a new segment must not start before the previous one");
         self.sending.replace(changed, &ensemble);
         self.segments.insert(first_entry, ensemble);
         Some(changed)

@@ -259,6 +259,10 @@ impl Writer {
             match action {
                 Action::Send { slot, entry } => self.sending.send(slot, entry),
                 Action::ChangeEnsemble { first_entry, failed, required } => {
+                    assert!(
+                        self.change.is_none(),
+                        "an ensemble change must finish before the next one starts"
+                    );
                     let (client, current) = (self.client.clone(), self.current.clone());
                     let request = ensemble_change::Request { id: self.id, first_entry, failed, required };
                     let change =

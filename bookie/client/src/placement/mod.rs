@@ -89,7 +89,12 @@ pub(crate) fn ensemble(
 ) -> Result<Vec<BookieId>, PlacementError> {
     let slots = vec![Slot::Wanted; size];
     let chosen = choose(client, constraints, &slots, ineligible, Trust::First)?;
-    Ok(chosen.into_iter().map(|(_, bookie)| bookie).collect())
+    let ensemble: Vec<BookieId> = chosen.into_iter().map(|(_, bookie)| bookie).collect();
+    debug_assert!(
+        (0..size).all(|slot| !ensemble[..slot].contains(&ensemble[slot])),
+        "a new ensemble must have a different bookie in every slot"
+    );
+    Ok(ensemble)
 }
 
 /// Replaces the bookies in as many of the `failed` slots as possible, excluding those in `ineligible`. Returns the
@@ -111,6 +116,10 @@ pub(crate) fn replace(
             Ok(chosen) => {
                 for (slot, bookie) in chosen {
                     tracing::warn!(slot, failed = %before[slot], replacement = %bookie, "chose a replacement for a failed or slow bookie in a ledger's ensemble");
+                    debug_assert!(
+                        !ensemble.contains(&bookie),
+                        "a replacement bookie must not already be in the ensemble"
+                    );
                     ensemble[slot] = bookie;
                     changed.insert(slot);
                 }

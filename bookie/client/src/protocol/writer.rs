@@ -193,6 +193,15 @@ impl WriterMachine {
         self.next = id.next();
         self.length = length;
         let last_add_confirmed = self.recovered_from.unwrap_or(self.confirmed);
+        assert!(
+            last_add_confirmed < Some(id),
+            "an entry must not carry a last add confirmed that includes itself"
+        );
+        assert_eq!(
+            id.0 - self.first_unconfirmed().0,
+            (self.pending.len() - self.retained) as u64,
+            "every entry after the last add confirmed must stay pending"
+        );
         let entry = PendingEntry { id, prefix, payload, length, last_add_confirmed };
         for slot in self.quorum.write_set(id) {
             self.actions.push_back(Action::Send { slot, entry: entry.clone() });
@@ -307,6 +316,10 @@ impl WriterMachine {
 
     /// Returns the next action that the caller must perform, if any.
     pub fn poll_action(&mut self) -> Option<Action> {
+        assert!(
+            self.failure().is_none() || (self.actions.is_empty() && self.pending.is_empty()),
+            "a fenced or failed writer must have no entry left to send or confirm"
+        );
         self.actions.pop_front()
     }
 
@@ -351,6 +364,11 @@ impl WriterMachine {
         }
     }
 
+    /// Returns the id of the entry after the last add confirmed.
+    fn first_unconfirmed(&self) -> EntryId {
+        self.confirmed.map_or(EntryId::ZERO, EntryId::next)
+    }
+
     fn index_of(&self, id: EntryId) -> Option<usize> {
         let first = self.pending.front()?.entry.id;
         let index = usize::try_from(id.0.checked_sub(first.0)?).ok()?;
@@ -370,9 +388,12 @@ impl WriterMachine {
                 break;
             }
             let id = first.entry.id;
-            assert!(
-                self.confirmed.is_none_or(|confirmed| confirmed.next() == id),
-                "entries must be confirmed in order and without gaps"
+            assert_eq!(id, self.first_unconfirmed(), "entries must be confirmed in order and without gaps");
+            assert!(id < self.next, "the last add confirmed must not pass the last add pushed");
+            debug_assert!(
+                self.quorum.write_set(id).filter(|slot| first.acked.without(leaving).contains(*slot)).count()
+                    >= self.quorum.ack(),
+                "a confirmed entry must be stored on an ack quorum of bookies that stay in its write set"
             );
             self.confirmed = Some(id);
             self.confirmed_length = first.entry.length;
@@ -385,6 +406,10 @@ impl WriterMachine {
 
     /// Drops the confirmed entries that were retained for an ensemble change.
     fn release_retained(&mut self) {
+        assert!(
+            self.state == State::Open,
+            "confirmed entries must be retained until the ensemble change ends"
+        );
         for released in self.pending.drain(..std::mem::take(&mut self.retained)) {
             self.settled_length = released.entry.length;
         }
@@ -406,7 +431,12 @@ impl WriterMachine {
         if failed.is_empty() || (self.no_replacement && !required) {
             return;
         }
-        let first_entry = self.confirmed.map_or(EntryId::ZERO, EntryId::next);
+        let first_entry = self.first_unconfirmed();
+        assert_eq!(
+            self.pending.front().map_or(self.next, |pending| pending.entry.id),
+            first_entry,
+            "a new segment must start at the first pending entry, so that its bookies receive every entry"
+        );
         self.state = State::Changing { failed, required, bookies_changed: false };
         self.actions.push_back(Action::ChangeEnsemble { first_entry, failed, required });
     }

@@ -191,6 +191,10 @@ impl Repair<'_> {
         record: &LedgerMetadata,
         fragment: &Fragment,
     ) -> Result<FragmentOutcome, RepairError> {
+        assert!(
+            !fragment.unsettled,
+            "re-replication must not replace a bookie in a segment that can still grow"
+        );
         let (constraints, ensemble) =
             (Constraints::from_metadata(record), &record.segments[&fragment.segment]);
         let by = self.target(record, &constraints, ensemble, fragment.slot).await?;
