@@ -25,8 +25,8 @@ pub enum LedgerError {
     },
     /// Fewer writable bookies are available than the ensemble size of a new ledger.
     #[error(
-        "a new ledger needs {needed} writable bookies, but the number available is {found}; start more \
-         bookies or lower the ensemble size (--ensemble or the namespace's persistence policy)"
+        "a new ledger needs {needed} writable bookies and there are {found} available; start more bookies \
+         or lower the ensemble size (--ensemble or the namespace's persistence policy)"
     )]
     TooFewRegistered {
         /// The requested ensemble size.

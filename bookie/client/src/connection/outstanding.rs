@@ -183,7 +183,7 @@ mod tests {
         let (first, mut done) = add();
         outstanding.admit(first, AT, |_| ());
         assert_eq!(outstanding.expire(AT), ENTRY_OVERHEAD + 7);
-        assert_eq!(done.try_recv().expect("the status is readable").outcome, AddOutcome::Failed);
+        assert_eq!(done.try_recv().expect("the add has an outcome").outcome, AddOutcome::Failed);
         let (again, mut done) = add();
         assert_eq!(outstanding.admit(again, AT * 2, |_| ()), Admission::Held);
         let MatchedRequest { waiting, next, sent } =
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(outstanding.fail_all(), 2 * (ENTRY_OVERHEAD + 7));
         assert!(outstanding.is_empty());
         for done in [&mut first_done, &mut second_done] {
-            assert_eq!(done.try_recv().expect("the status is readable").outcome, AddOutcome::Failed);
+            assert_eq!(done.try_recv().expect("the add has an outcome").outcome, AddOutcome::Failed);
         }
     }
 

@@ -89,8 +89,8 @@ fn a_replacement_considers_the_racks_of_the_remaining_bookies() {
         assert_eq!(chosen, [(1, candidates[3].id.clone())]);
     }
     let slots = [at("c"), Slot::Wanted, at("c")];
-    let nobody = place(&slots, 3, &candidates, rule(3, true), Trust::Only, 1);
-    assert_eq!(nobody, Err(PlacementError::TooFewRacks { needed: 3, found: 2 }));
+    let none_chosen = place(&slots, 3, &candidates, rule(3, true), Trust::Only, 1);
+    assert_eq!(none_chosen, Err(PlacementError::TooFewRacks { needed: 3, found: 2 }));
 }
 
 #[test]

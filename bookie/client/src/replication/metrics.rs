@@ -178,7 +178,7 @@ mod tests {
             "replication_worker_rereplicate_count{success=\"false\"} 1",
             "auditor_NUM_UNDER_REPLICATED_LEDGERS 0",
         ] {
-            assert!(text.lines().any(|told| told == line), "{line}");
+            assert!(text.lines().any(|rendered| rendered == line), "{line}");
         }
     }
 }

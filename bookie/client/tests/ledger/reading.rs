@@ -30,8 +30,8 @@ async fn a_corrupt_replica_is_reported_and_never_returned() {
     cluster.overwrite(&second, id, 99).await;
     let reader = cluster.client.open(id, b"").await.expect("a reader");
     assert_eq!(read_all(&reader, 199).await, payloads(200));
-    let told = cluster.client.bad_replicas();
-    let mut bad: Vec<_> = told.recent.iter().map(|bad| (bad.entry, bad.bookie.clone())).collect();
+    let reported = cluster.client.bad_replicas();
+    let mut bad: Vec<_> = reported.recent.iter().map(|bad| (bad.entry, bad.bookie.clone())).collect();
     bad.sort();
     let mut expected = vec![
         (Some(EntryId(77)), first.clone()),
@@ -40,7 +40,7 @@ async fn a_corrupt_replica_is_reported_and_never_returned() {
     ];
     expected.sort();
     assert_eq!(bad, expected);
-    assert!(told.total >= 3, "{told:?}");
+    assert!(reported.total >= 3, "{reported:?}");
 
     // When no valid replica is left, the read must fail as unreadable, not as a missing entry.
     for bookie in &ensemble {

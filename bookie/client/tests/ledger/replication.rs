@@ -258,7 +258,7 @@ async fn a_bookie_is_drained_while_it_serves() {
     let clock = Environment::system().clock;
     drain::request(&cluster.metadata, &leaving).await.expect("the store responds");
     let mut draining = recovery.draining();
-    draining.wait_for(|wanted| *wanted).await.expect("the status is readable");
+    draining.wait_for(|wanted| *wanted).await.expect("the drain request is noticed");
     cluster.bookie(0).set_draining(true);
     until("empty", async || {
         drain::progress(&cluster.metadata, &clock, &leaving).await.expect("the status is readable").is_done()

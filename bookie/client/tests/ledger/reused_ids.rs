@@ -147,8 +147,8 @@ async fn without_another_bookie_a_writer_ends_rather_than_mix_two_ledgers() {
     assert!(matches!(failure(&mut writer).await, LedgerError::NotEnoughBookies { .. }));
 }
 
-/// Creates a ledger whose recovery needs the spare bookie. One of its two bookies is missing an entry, and
-/// one is stopped.
+/// Creates a ledger whose recovery needs the spare bookie: its last entry is on only one of its two bookies,
+/// and the other one is stopped.
 async fn to_be_recovered_elsewhere(cluster: &mut Cluster) -> LedgerId {
     let both = LedgerOptions { ensemble: 2, write_quorum: 2, ack_quorum: 2, ..options() };
     let mut writer = cluster.client.create(both).await.expect("a ledger");

@@ -88,13 +88,13 @@ async fn entry_lists_are_requested_over_tls_too() {
     let recovery =
         AutoRecovery::start(client, outsider, settings, Box::new(Vec::new)).await.expect("started");
     let clock = SystemClock::default();
-    let told = async {
+    let detected = async {
         while !recovery.metrics().render().contains("bookie_integrity_LEDGERS_LACKING 1\n") {
             manual.advance(Duration::from_millis(100));
             clock.sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), told)
+    tokio::time::timeout(Duration::from_secs(60), detected)
         .await
         .expect("the integrity check finds the missing entries");
     recovery.stop().await;
